@@ -102,29 +102,29 @@ final class IndexerRig: Sendable {
     }
 
     fileprivate func parts(_ layer: SampleLayer, of image: Digest) async throws -> LazyIndex.Layer? {
-        try await client().index(of: image, layers: [layer.layer])?.layers[layer.layer.archive]
+        try await client().index(of: image, layers: [layer.layer])?.layers[layer.layer.diffID]
     }
 
     fileprivate func read(_ part: Descriptor?, _ layer: SampleLayer, of image: Digest) async throws -> [UInt8] {
-        try await client().part(try #require(part), of: layer.layer.archive, in: image, limit: 1 << 24)
+        try await client().part(try #require(part), of: layer.layer.diffID, in: image, limit: 1 << 24)
     }
 }
 
 /// An archive without compression.
 private struct SampleLayer {
     let bytes: [UInt8]
-    let layer: OCISpec.OrdinaryImage.Layer
+    let layer: OCISpec.OCIImage.Layer
     var digest: Digest { layer.descriptor.digest }
 
-    init(seed: UInt64, size: Int = 5000, archive: Digest? = nil) {
+    init(seed: UInt64, size: Int = 5000, diffID: Digest? = nil) {
         var random: SeededGenerator = SeededGenerator(seed: seed)
         var tar: TarArchive = TarArchive()
         tar.add("secret-\(seed)", .file, random.bytes(size))
         bytes = tar.whole
         let digest: Digest = SHA256.hash(bytes)
-        layer = OCISpec.OrdinaryImage.Layer(
+        layer = OCISpec.OCIImage.Layer(
             descriptor: Descriptor(mediaType: MediaTypes.ociLayerTar, digest: digest, size: UInt64(bytes.count)),
-            compression: .none, archive: archive ?? digest)
+            compression: .none, diffID: diffID ?? digest)
     }
 }
 
@@ -170,7 +170,7 @@ struct ClusterIndexerTests {
         let check: IndexCheck = try await IndexCheck(
             of: index, authorities: TestAuthority.read(rig.authority.authority.bundle)
         ) { part, _ in try await rig.read(part, layer, of: image) }
-        #expect(check.isTrusted && check.layers == [layer.layer.archive])
+        #expect(check.isTrusted && check.layers == [layer.layer.diffID])
     }
 
     @Test("after a change of the CA, cached indexes are signed again, once and without an upload")
@@ -180,8 +180,8 @@ struct ClusterIndexerTests {
         try await rig.index(layer, of: image)
         try await rig.index(damaged, of: other)
         let old = try #require(try await rig.parts(layer, of: image))
-        let broken = try #require(try await rig.parts(damaged, of: other)).voucher.digest
-        // Another diff ID, in a voucher that is still well-formed.
+        let broken = try #require(try await rig.parts(damaged, of: other)).attestation.digest
+        // Another diff ID, in an attestation that is still well-formed.
         try File(path: "\(rig.directory)/\(broken.hex)", flags: O_WRONLY).writeAll(Array("00000000".utf8), at: 23)
         try rig.restart()
         rig.signer.withLock { $0 = nil }
@@ -193,9 +193,9 @@ struct ClusterIndexerTests {
         let check = try await IndexCheck(of: index, authorities: TestAuthority.read(next.authority.bundle)) { part, _ in
             try await rig.read(part, layer, of: image)
         }
-        #expect(check.isTrusted && check.layers == [layer.layer.archive])
+        #expect(check.isTrusted && check.layers == [layer.layer.diffID])
         try rig.restart()
-        #expect(try await rig.parts(layer, of: image) == index.layers[layer.layer.archive])
+        #expect(try await rig.parts(layer, of: image) == index.layers[layer.layer.diffID])
         #expect(try await rig.parts(damaged, of: other) == nil)
         try await rig.index(damaged, of: other)
     }
@@ -237,7 +237,7 @@ struct ClusterIndexerTests {
         try await rig.client("lies").upload(SampleLayer(seed: 2).bytes, of: layer.digest, at: 0)
         try await rig.index(layer, of: image)
 
-        let wrong: SampleLayer = SampleLayer(seed: 3, archive: layer.digest)
+        let wrong: SampleLayer = SampleLayer(seed: 3, diffID: layer.digest)
         #expect(try await rig.offer(wrong, of: other) == .upload)
         try await rig.client().upload(wrong.bytes, of: wrong.digest, at: 0)
         #expect(try await rig.offer(wrong, of: other, as: "b") == .failed)
@@ -417,7 +417,7 @@ struct ClusterIndexerTests {
             try? await client.upload(layer.bytes, of: layer.digest, at: 0)
             _ = try? await client.index(of: image, layers: [layer.layer])
             #expect((try? await client.index(of: other, layers: [layer.layer])) == nil)
-            guard let bytes = try? await client.part(part, of: layer.layer.archive, in: image, limit: 1 << 20) else {
+            guard let bytes = try? await client.part(part, of: layer.layer.diffID, in: image, limit: 1 << 20) else {
                 continue
             }
             #expect(bytes == expected)

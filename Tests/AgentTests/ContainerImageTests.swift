@@ -57,12 +57,12 @@ struct ContainerImageTests {
             to: target)
         await client.shutDown()
         try await workshop.run { agent in
-            let ordinary = await #expect(throws: ControlError.self) {
+            let oci = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: manifest, reference: reference))
             }
-            #expect(ordinary?.code == .unsupported && ordinary?.code.httpStatus == 422)
-            #expect(count(agent, .ordinary) == 1)
+            #expect(oci?.code == .unsupported && oci?.code.httpStatus == 422)
+            #expect(count(agent, .oci) == 1)
             workshop.registry.stop()
             let known = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
@@ -125,7 +125,7 @@ struct ContainerImageTests {
             #expect(await ask("chunkd", 1)?.code == .registryBusy)
             #expect(await ask("ordinary", 2)?.code == .unsupported)
             #expect(ContinuousClock.now - start < .seconds(10), "it waited as the registry wished")
-            #expect(count(agent, .postponed) == 1 && count(agent, .ordinary) == 1)
+            #expect(count(agent, .postponed) == 1 && count(agent, .oci) == 1)
             let requests = registry.log.count
             #expect(await ask("ordinary", 2)?.code == .unsupported)
             #expect(registry.log.count == requests, "it was known")

@@ -308,7 +308,7 @@ final class FakeGate: Sendable {
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]
             case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
-                .openOrdinary, .openPull:
+                .openOCIImage, .openPull:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
             case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
@@ -360,7 +360,7 @@ final class FakeGate: Sendable {
                     handle: UInt32(number), digest: blob.key.blob, rawSize: blob.index.rawSize,
                     chunkCount: UInt32(blob.index.count), residentCount: UInt32(blob.data.count),
                     residentBytes: blob.data.keys.reduce(0) { $0 + UInt64(blob.index[$1].size) },
-                    graduated: blob.data.count == blob.index.count)
+                    fullyCached: blob.data.count == blob.index.count)
             })
     }
 

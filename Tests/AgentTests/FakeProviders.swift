@@ -16,14 +16,14 @@ final class FakeFileProvider: PartProvider {
         self.bytes = try File.sealed(name: "file", bytes)
     }
 
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) -> PartAnswer {
         .here(bytes, from: UInt64(number) * LayerPieces.size) { _ in }
     }
     func handleComplaint(about number: Int, from peer: NodeName) {}
 }
 
 extension PartTable {
-    typealias Read = @Sendable (_ real: any PartProvider, _ number: Int) async -> WholeAnswer
+    typealias Read = @Sendable (_ real: any PartProvider, _ number: Int) async -> PartAnswer
 
     private struct Interceptor: PartProvider {
         let real: any PartProvider
@@ -32,7 +32,7 @@ extension PartTable {
         var parts: PartSet { real.parts }
         var owner: AnyObject { real.owner }
         var residency: PartResidency { real.residency }
-        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer { await answer(real, number) }
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer { await answer(real, number) }
         func handleComplaint(about number: Int, from peer: NodeName) {}
     }
 

@@ -70,18 +70,18 @@ struct FileIndexerTests {
         // The file is in the third lookup.
         let ids = (0..<300).map { SHA256.hash(Array("\($0)".utf8)) } + [file.offered().id]
         let found = try #require(try await rig.client().files(ids).first)
-        let voucher = try #require(LayerVoucher(decoding: Array(found.voucher.utf8)))
-        #expect(voucher.statement == LayerVoucher(file: file.content, index: SHA256.hash(file.index)).statement)
-        #expect(voucher.claimedSigner != nil)
+        let attestation = try #require(LayerAttestation(decoding: Array(found.attestation.utf8)))
+        #expect(attestation.statement == LayerAttestation(file: file.content, index: SHA256.hash(file.index)).statement)
+        #expect(attestation.claimedSigner != nil)
         let part = try #require(found.parts.chunks)
         #expect(try await rig.client().part(part, of: file.content.layerID, in: found.id, limit: 4096) == file.index)
 
         let next = try await TestAuthority.make()
         try await rig.enroll(with: next)
-        let text = try #require(try await rig.client().files([found.id]).first).voucher
-        let renewed = try #require(LayerVoucher(decoding: Array(text.utf8)))
-        #expect(renewed.statement == voucher.statement)
-        #expect(VoucherAuthorities(pem: TestAuthority.read(next.authority.bundle)).signer(of: renewed) != nil)
+        let text = try #require(try await rig.client().files([found.id]).first).attestation
+        let renewed = try #require(LayerAttestation(decoding: Array(text.utf8)))
+        #expect(renewed.statement == attestation.statement)
+        #expect(AttestationAuthorities(pem: TestAuthority.read(next.authority.bundle)).signer(of: renewed) != nil)
     }
 
     @Test("wrong bytes are not signed, and neither they nor a silent node keep others from uploading")
@@ -165,8 +165,8 @@ struct FileIndexerTests {
     func groups() {
         let layers = (0..<200).map { number in
             let digest = SHA256.hash([UInt8(number)])
-            return OCISpec.OrdinaryImage.Layer(
-                descriptor: Descriptor(mediaType: "", digest: digest, size: 1), compression: .none, archive: digest)
+            return OCISpec.OCIImage.Layer(
+                descriptor: Descriptor(mediaType: "", digest: digest, size: 1), compression: .none, diffID: digest)
         }
         let groups = IndexProtocol.groups(of: layers + layers, manifest: [1])
         #expect(groups.map(\.layers.count) == [127, 73])

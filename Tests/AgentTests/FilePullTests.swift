@@ -20,7 +20,7 @@ import Testing
 
     init() throws { (cluster, registry) = (try PullTests(), try RegistryFixture.start()) }
 
-    private static func jobs(_ image: OrdinaryImage, secret: UInt8? = nil) -> [FilePuller.Job] {
+    private static func jobs(_ image: OCIImage, secret: UInt8? = nil) -> [FilePuller.Job] {
         image.blobs.dropFirst().map { bytes in
             FilePuller.Job(
                 FileList.File(path: "f\(bytes.count)", size: UInt64(bytes.count), digest: SHA256.hash(bytes)),
@@ -39,7 +39,7 @@ import Testing
     }
 
     @Test func coldNodesDivideEachFile() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: [42_000_001, 9_000_000, 999])
+        let image = try await OCIImage.push(to: registry, "model", layers: [42_000_001, 9_000_000, 999])
         let jobs = Self.jobs(image)
         try await cluster.with(4, registry) { nodes in
             try await nodes.concurrentMap { try await Self.pull(jobs, from: image.repository, on: $0) }
@@ -49,7 +49,7 @@ import Testing
     }
 
     @Test func piecesFetchedAheadForPeersAreUsedAndTheirSpaceIsFreed() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "model", layers: [9_000_000])
         let file = SharedFile(Self.jobs(image)[0].file.content, key: nil)
         try await cluster.with(1, registry) { nodes in
             let node = nodes[0]
@@ -84,7 +84,7 @@ import Testing
     }
 
     @Test func aLyingPeerCostsOneDownloadAndIsSkippedForLaterFiles() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: (0..<20).map { 1000 + $0 })
+        let image = try await OCIImage.push(to: registry, "model", layers: (0..<20).map { 1000 + $0 })
         let jobs = Self.jobs(image)
         try await cluster.with(2, registry) { nodes in
             try await jobs.concurrentMap {
@@ -97,7 +97,7 @@ import Testing
     }
 
     @Test func aDigestAloneGetsAPrivateFileNeitherFromAPeerNorFromTheNode() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: [5_000_000])
+        let image = try await OCIImage.push(to: registry, "model", layers: [5_000_000])
         let empty = try Reference(registry: registry.host, repository: "empty")
         let job = Self.jobs(image, secret: 1)[0]
         try await cluster.with(2, registry) { nodes in

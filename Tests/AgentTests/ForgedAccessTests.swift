@@ -34,7 +34,7 @@ import Testing
     }
 
     private func push(_ layer: [UInt8], to name: String, diffID: Digest) async throws -> ResolvedManifest {
-        let repository = try await OrdinaryImage.push(to: workshop.registry, name, layers: [layer]).repository
+        let repository = try await OCIImage.push(to: workshop.registry, name, layers: [layer]).repository
         let config = Array(#"{"rootfs":{"type":"layers","diff_ids":["\#(diffID)"]}}"#.utf8)
         func descriptor(_ type: String, _ bytes: [UInt8]) -> Descriptor {
             Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
@@ -106,7 +106,7 @@ import Testing
     }
 
     @Test func theKeyOfAFileNeedsItsBytes() async throws {
-        let origin = try await OrdinaryImage.push(to: workshop.registry, "model", layers: [raw]).repository
+        let origin = try await OCIImage.push(to: workshop.registry, "model", layers: [raw]).repository
         let file = FileList.File(path: "a", size: UInt64(raw.count), digest: SHA256.hash(raw))
         try await workshop.run { (agent: AgentRuntime) async throws in
             let right = try await FileAccess.prove(file, at: origin, agent.registry)

@@ -34,7 +34,7 @@ import Testing
 
         func handleComplaint(about number: Int, from peer: NodeName) {}
 
-        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
             if asked.withLock({ $0.insert(number).inserted }) { return .coming }
             return .here(bytes, from: UInt64(number) * LayerPieces.size) { _ in }
         }
@@ -46,7 +46,7 @@ import Testing
 
     /// Each file has its own root, so the asker is the root of about half of them.
     @Test func filesThatWereJustCompletedComeFromThePeerEvenIfItIsBusyOnce() async throws {
-        let image = try await OrdinaryImage.push(to: registry, "model", layers: (0..<16).map { 1000 + $0 })
+        let image = try await OCIImage.push(to: registry, "model", layers: (0..<16).map { 1000 + $0 })
         let jobs: [FilePuller.Job] = image.blobs.dropFirst().map { bytes in
             FilePuller.Job(
                 FileList.File(path: "f\(bytes.count)", size: UInt64(bytes.count), digest: SHA256.hash(bytes)),

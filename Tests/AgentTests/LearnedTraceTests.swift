@@ -369,6 +369,6 @@ import Testing
         for document in MetadataDocument.allCases { shared.present[document] = .zero }
         #expect(try ContentRecord(payload: shared.record.payload).state == .partial)
         #expect(IndexDocument.number(of: .headers, at: 0) == 3)
-        #expect(try #require(IndexDocument.number(of: .places, at: 511)) < MetadataDocument.learnedTrace.rawValue)
+        #expect(try #require(IndexDocument.number(of: .checkpoints, at: 511)) < MetadataDocument.learnedTrace.rawValue)
     }
 }

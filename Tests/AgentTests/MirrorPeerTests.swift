@@ -101,7 +101,7 @@ import Testing
     }
 
     /// Waits until a node knows that another has all of an image.
-    private func expectComplete(_ image: OrdinaryImage, at node: MirrorRig, seenBy other: MirrorRig) async throws {
+    private func expectComplete(_ image: OCIImage, at node: MirrorRig, seenBy other: MirrorRig) async throws {
         let name = try #require(node.cluster?.own)
         let isKnown = await off {
             Wait.until(.seconds(20)) {
@@ -115,7 +115,7 @@ import Testing
 
     /// Stops the registry: the image's layer comes all the same.
     private func expectOnlyAPeerGives(
-        _ image: OrdinaryImage, to node: MirrorRig, _ registry: RegistryFixture
+        _ image: OCIImage, to node: MirrorRig, _ registry: RegistryFixture
     ) async throws {
         registry.stop()
         let found = try await node.blob(1, of: image, authorization: MirrorRig.good)
@@ -126,7 +126,7 @@ import Testing
     @Test("nodes that pull an image at the same instant cost the registry one copy")
     func together() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [4_000_000, 3_000_000, 2_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [4_000_000, 3_000_000, 2_000_000])
         try await with(3, registry) { nodes in
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for node in nodes.all { group.addTask { try await node.pull(image) } }
@@ -144,7 +144,7 @@ import Testing
     @Test("a blob that the registry has lost comes from a peer; a private one only with the right to its manifest")
     func registryDown() async throws {
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(
+        let image = try await OCIImage.push(
             to: registry, "app", layers: [1_000_000], credential: .password(username: "u", password: "p"))
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image, authorization: MirrorRig.good)
@@ -177,7 +177,7 @@ import Testing
     @Test("a peer that lies costs time: the blob comes from the registry, and the peer is asked no more")
     func liar() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [1_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             // A file of its own that has changed is noticed by the node itself.
@@ -197,8 +197,8 @@ import Testing
     func restarted() async throws {
         let registry = try RegistryFixture.start(auth: .password)
         let credential = RegistryCredential.password(username: "u", password: "p")
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000], credential: credential)
-        let other = try await OrdinaryImage.push(to: registry, "other", layers: [500_000], credential: credential)
+        let image = try await OCIImage.push(to: registry, "app", layers: [1_000_000], credential: credential)
+        let other = try await OCIImage.push(to: registry, "other", layers: [500_000], credential: credential)
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image, authorization: MirrorRig.good)
             try await nodes[0].pull(other, authorization: MirrorRig.good)
@@ -221,8 +221,8 @@ import Testing
         let registry = try RegistryFixture.start(auth: .password)
         let credential = RegistryCredential.password(username: "u", password: "p")
         // Names of one length give layers of the same bytes.
-        let secret = try await OrdinaryImage.push(to: registry, "secret", layers: [100_000], credential: credential)
-        let thief = try await OrdinaryImage.push(to: registry, "thieve", layers: [100_000], credential: credential)
+        let secret = try await OCIImage.push(to: registry, "secret", layers: [100_000], credential: credential)
+        let thief = try await OCIImage.push(to: registry, "thieve", layers: [100_000], credential: credential)
         try #require(secret.digests[1] == thief.digests[1])
         let layers = registry.dataDirectory + "/docker/registry/v2/repositories/thieve/_layers/sha256/"
         try Command.run("rm", "-r", layers + thief.digests[1].hex)
@@ -246,7 +246,7 @@ import Testing
     @Test("an image that was public by the settings alone is not after a restart without them")
     func tightened() async throws {
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(
+        let image = try await OCIImage.push(
             to: registry, "app", layers: [10_000], credential: .password(username: "u", password: "p"))
         let all = try #require(RepositoryPattern("*"))
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in

@@ -22,8 +22,8 @@ import Testing
 @testable import Mirror
 @testable import RegistryClient
 
-/// An ordinary image in a registry.
-struct OrdinaryImage {
+/// An OCI image in a registry.
+struct OCIImage {
     let repository: Reference
     let manifest: Digest
     /// Config and layers, in order.
@@ -35,14 +35,14 @@ struct OrdinaryImage {
     /// Pushes an image with random layers of these sizes.
     static func push(
         to registry: RegistryFixture, _ name: String, layers: [Int], credential: RegistryCredential? = nil
-    ) async throws -> OrdinaryImage {
+    ) async throws -> OCIImage {
         var random = SeededGenerator(seed: UInt64(layers.count) &+ UInt64(name.utf8.count))
         return try await push(to: registry, name, layers: layers.map { random.bytes($0) }, credential: credential)
     }
 
     static func push(
         to registry: RegistryFixture, _ name: String, layers: [[UInt8]], credential: RegistryCredential? = nil
-    ) async throws -> OrdinaryImage {
+    ) async throws -> OCIImage {
         let client = RegistryClient(
             configuration: RegistryConfiguration(
                 hosts: [registry.host: HostConfiguration(usesPlainHTTP: true, credential: credential)]))
@@ -60,7 +60,7 @@ struct OrdinaryImage {
         let bytes = try OCIJSON.encode(Manifest(config: descriptors[0], layers: Array(descriptors.dropFirst())))
         let manifest = try await client.pushManifest(bytes, mediaType: MediaTypes.ociManifest, to: repository)
         await client.shutDown()
-        return OrdinaryImage(repository: repository, manifest: manifest, blobs: blobs)
+        return OCIImage(repository: repository, manifest: manifest, blobs: blobs)
     }
 }
 
@@ -152,7 +152,7 @@ final class MirrorRig: Sendable {
     }
 
     func manifest(
-        _ image: OrdinaryImage, _ method: TransferRequest.Method = .get, authorization: String? = nil
+        _ image: OCIImage, _ method: TransferRequest.Method = .get, authorization: String? = nil
     ) async throws -> TransferResult {
         try await ask(
             "/v2/\(image.repository.repository)/manifests/\(image.manifest)?ns=\(image.repository.registry)", method,
@@ -160,7 +160,7 @@ final class MirrorRig: Sendable {
     }
 
     func blob(
-        _ number: Int, of image: OrdinaryImage, _ method: TransferRequest.Method = .get, authorization: String? = nil,
+        _ number: Int, of image: OCIImage, _ method: TransferRequest.Method = .get, authorization: String? = nil,
         range: String? = nil
     ) async throws -> TransferResult {
         try await ask(
@@ -169,7 +169,7 @@ final class MirrorRig: Sendable {
     }
 
     /// Everything of an image, as a pull; whether it is right.
-    func pull(_ image: OrdinaryImage, authorization: String? = nil) async throws {
+    func pull(_ image: OCIImage, authorization: String? = nil) async throws {
         #expect(try await manifest(image, authorization: authorization).head.status == 200)
         for number in image.blobs.indices {
             let result = try await blob(number, of: image, authorization: authorization)

@@ -28,7 +28,7 @@ import Testing
     @Test("an image is pulled through it once, and then comes from the disk, also without the registry")
     func pulls() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "team/app", layers: [3_000_000, 70_000])
+        let image = try await OCIImage.push(to: registry, "team/app", layers: [3_000_000, 70_000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             try await rig.pull(image)
             let total = UInt64(image.blobs.reduce(0) { $0 + $1.count })
@@ -54,7 +54,7 @@ import Testing
     @Test("what is not for it is answered so that containerd goes on to the registry")
     func refuses() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             func status(_ target: String) async throws -> Int { try await rig.ask(target).head.status }
             let none = String(repeating: "0", count: 64)
@@ -76,7 +76,7 @@ import Testing
     @Test("a private image is given only to clients that the registry accepts, also from the disk")
     func credentials() async throws {
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(
+        let image = try await OCIImage.push(
             to: registry, "secret", layers: [100_000], credential: .password(username: "u", password: "p"))
         try await with(
             // The node itself can pull the image. Its login must not serve other clients.
@@ -115,8 +115,8 @@ import Testing
         let registry = try RegistryFixture.start(auth: .password)
         let credential = RegistryCredential.password(username: "u", password: "p")
         // Names of one length give layers of the same bytes.
-        func push(_ name: String) async throws -> OrdinaryImage {
-            try await OrdinaryImage.push(to: registry, name, layers: [100_000], credential: credential)
+        func push(_ name: String) async throws -> OCIImage {
+            try await OCIImage.push(to: registry, name, layers: [100_000], credential: credential)
         }
         let (secret, thief, friend) = (try await push("secret"), try await push("thieve"), try await push("friend"))
         try #require(secret.digests[1] == thief.digests[1] && secret.digests[1] == friend.digests[1])
@@ -135,7 +135,7 @@ import Testing
     @Test("this node's credentials serve others only when the operator says so")
     func nodeCredentials() async throws {
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(
+        let image = try await OCIImage.push(
             to: registry, "secret", layers: [1000], credential: .password(username: "u", password: "p"))
         let rig = try await MirrorRig(
             registry.host, directory: directory.path + "/m", usesNodeCredentials: true,
@@ -149,7 +149,7 @@ import Testing
     @Test("many that ask for one blob at once have it fetched once")
     func singleFlight() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [5_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [5_000_000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             _ = try await rig.manifest(image)
             try await withThrowingTaskGroup(of: [UInt8].self) { group in
@@ -166,7 +166,7 @@ import Testing
     @Test("a registry that sends wrong bytes is not passed off as right: the answer breaks off, and nothing is kept")
     func wrongBytes() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [2_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [2_000_000])
         let hex = image.digests[1].hex
         let data = registry.dataDirectory + "/docker/registry/v2/blobs/sha256/\(hex.prefix(2))/\(hex)/data"
         try File(path: data, flags: O_WRONLY).writeAll([image.blobs[1][1000] ^ 1], at: 1000)
@@ -185,7 +185,7 @@ import Testing
     @Test("a layer on disk is hashed once, however many ranges of it are asked for")
     func hashedOnce() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [8_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [8_000_000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             try await rig.pull(image)
             #expect(rig.endpoint.service.parts.cache.hashedBytes == 0, "it was hashed on its way to the disk")
@@ -222,7 +222,7 @@ import Testing
     @Test("what has no room is left to the registry")
     func noRoom() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [2_000_000, 1000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [2_000_000, 1000])
         try await with(
             try await MirrorRig(registry.host, directory: directory.path + "/m", quota: 1_000_000)
         ) { rig in

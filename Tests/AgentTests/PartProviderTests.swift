@@ -71,7 +71,7 @@ import Testing
     func aProviderConforms(_ kind: Kind) async throws {
         let login = RegistryCredential.password(username: "u", password: "p")
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [5 << 20], credential: login)
+        let image = try await OCIImage.push(to: registry, "app", layers: [5 << 20], credential: login)
         try await PullTests().with(1, registry, credential: login) { nodes in
             await nodes[0].holdAnnouncements()
             let mirror = try await MirrorRig(
@@ -142,7 +142,7 @@ import Testing
         for request in requests { #expect(try await served(request, to: asker, by: node) == nil) }
     }
 
-    private func fixture(_ kind: Kind, _ image: OrdinaryImage, _ node: PullRig, _ mirror: MirrorRig) async throws
+    private func fixture(_ kind: Kind, _ image: OCIImage, _ node: PullRig, _ mirror: MirrorRig) async throws
         -> Fixture
     {
         let bytes: [UInt8] = image.blobs[1]
@@ -159,7 +159,7 @@ import Testing
                 }
             }
         case .layerSpool:
-            let pull: SharedPull = try node.share(image, key: key, in: try File.memory(name: "spool"))
+            let pull: LayerSpool = try node.share(image, key: key, in: try File.memory(name: "spool"))
             let download = PieceDownload(
                 table: try #require(pull.tables[file.content.digest]), store: pull, source: pull.source)
             node.cluster.partTable.add(pull)
@@ -167,7 +167,7 @@ import Testing
             download.confirm()
             return Fixture(expected: pieces) { node.cluster.partTable.remove(pull.parts.id, of: pull) }
         case .keptLayer:
-            let kept: KeptLayers = try keep(bytes, on: node)
+            let kept: ContainerdBlobs = try keep(bytes, on: node)
             // An unreadable list is not an empty one.
             unlink(node.directory + "/list")
             try #require(mknod(node.directory + "/list", S_IFSOCK | 0o600, 0) == 0)
@@ -203,7 +203,7 @@ import Testing
     }
 
     /// Writes an image with this layer as containerd would, and shares it.
-    private func keep(_ layer: [UInt8], on node: PullRig) throws -> KeptLayers {
+    private func keep(_ layer: [UInt8], on node: PullRig) throws -> ContainerdBlobs {
         func store(_ bytes: [UInt8], as type: String) throws -> Descriptor {
             let digest = SHA256.hash(bytes)
             try Directory.replaceFile("\(node.directory)/\(digest.hex)", bytes)
@@ -214,7 +214,7 @@ import Testing
         let manifest = Manifest(config: try store(Array(config.utf8), as: MediaTypes.ociConfig), layers: [blob])
         let digest: Digest = try store(try OCIJSON.encode(manifest), as: MediaTypes.ociManifest).digest
         try Directory.replaceFile(node.directory + "/list", Array("registry.example/app \(digest)\n".utf8))
-        let kept = KeptLayers(
+        let kept = ContainerdBlobs(
             list: node.directory + "/list", directory: node.directory, cluster: node.cluster, policy: SharingPolicy(),
             work: node.puller.work, logger: node.cluster.view.logger)
         kept.scan()

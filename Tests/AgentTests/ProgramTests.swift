@@ -28,7 +28,7 @@ import Testing
     }
 
     /// A directory another user can reach, with a gate in it.
-    private struct Place {
+    private struct Fixture {
         let directory: TemporaryDirectory
         let gate: FakeGate
         var run: String { directory.path + "/run" }
@@ -54,10 +54,10 @@ import Testing
 
     @Test(.enabled(if: geteuid() == 0, "needs root to give something up"))
     func startedAsRootItKeepsNothing() throws {
-        let place = try Place()
-        let process = try place.start("one")
+        let fixture = try Fixture()
+        let process = try fixture.start("one")
         defer { process.stop() }
-        try #require(Wait.until(.seconds(20)) { place.gate.isConnected || process.poll() != nil }, "\(process.log)")
+        try #require(Wait.until(.seconds(20)) { fixture.gate.isConnected || process.poll() != nil }, "\(process.log)")
         try #require(process.poll() == nil, "\(process.log)")
         // Also of every thread: capabilities are a thread's own.
         let threads = try Directory.names("/proc/\(process.pid)/task")
@@ -84,12 +84,12 @@ import Testing
 
     @Test(.enabled(if: geteuid() == 0, "starts programs as another user"))
     func sighupTakesOverWhatItCanAndNamesTheRest() throws {
-        let place = try Place()
-        func configure(_ text: String) throws { try place.directory.write("config.yaml", text) }
+        let fixture = try Fixture()
+        func configure(_ text: String) throws { try fixture.directory.write("config.yaml", text) }
         try configure("limits: {registry: 5MiB/s}")
-        let process = try place.start("one", more: ["--config", place.directory.path + "/config.yaml"])
+        let process = try fixture.start("one", more: ["--config", fixture.directory.path + "/config.yaml"])
         defer { process.stop() }
-        try #require(Wait.until(.seconds(20)) { place.gate.isConnected }, "\(process.log)")
+        try #require(Wait.until(.seconds(20)) { fixture.gate.isConnected }, "\(process.log)")
         func said(_ words: String..., after text: String) throws {
             try configure(text)
             process.signal(SIGHUP)
@@ -108,11 +108,11 @@ import Testing
 
     @Test(.enabled(if: geteuid() == 0, "starts programs as another user"))
     func aSecondOneEndsWithStatus1AndSaysWhy() throws {
-        let place = try Place()
-        let first = try place.start("one")
+        let fixture = try Fixture()
+        let first = try fixture.start("one")
         defer { first.stop() }
-        try #require(Wait.until(.seconds(20)) { place.gate.isConnected }, "\(first.log)")
-        let second = try place.start("two")
+        try #require(Wait.until(.seconds(20)) { fixture.gate.isConnected }, "\(first.log)")
+        let second = try fixture.start("two")
         defer { second.stop() }
         #expect(second.wait(atMost: .seconds(20)) == 1, "\(second.log)")
         #expect(second.log.contains("refuses this agent"))

@@ -46,7 +46,7 @@ import Testing
     }
 
     /// The status with which the mirror answers a request for the manifest.
-    private func pull(_ image: OrdinaryImage, _ agent: AgentRuntime, _ authorization: String? = nil) async -> Int? {
+    private func pull(_ image: OCIImage, _ agent: AgentRuntime, _ authorization: String? = nil) async -> Int? {
         let target: String =
             "/v2/\(image.repository.repository)/manifests/\(image.manifest)?ns=\(image.repository.registry)"
         let call: MirrorCall = MirrorCall(
@@ -59,7 +59,7 @@ import Testing
         arguments: [false, true])
     func privateImage(usesNodeCredentials: Bool) async throws {
         let registry: RegistryFixture = try RegistryFixture.start(auth: .password)
-        let image: OrdinaryImage = try await OrdinaryImage.push(
+        let image: OCIImage = try await OCIImage.push(
             to: registry, "a", layers: [1000], credential: credential)
         try await run({ $0.mirror.usesNodeCredentials = usesNodeCredentials }) { (agent: AgentRuntime) async throws in
             #expect(await pull(image, agent) == 401)
@@ -83,7 +83,7 @@ import Testing
     }
 
     @Test("a public image stays public when a pull has credentials") func publicImage() async throws {
-        let image: OrdinaryImage = try await OrdinaryImage.push(to: workshop.registry, "a", layers: [1000])
+        let image: OCIImage = try await OCIImage.push(to: workshop.registry, "a", layers: [1000])
         try await run { (agent: AgentRuntime) async throws in
             #expect(await pull(image, agent, MirrorRig.good) == 200)
             #expect(await agent.registry.isAnonymous(image.pulled))
@@ -91,7 +91,7 @@ import Testing
     }
 
     @Test("behind a proxy with credentials only named registries are mirrored") func proxy() async throws {
-        let image: OrdinaryImage = try await OrdinaryImage.push(to: workshop.registry, "a", layers: [1000])
+        let image: OCIImage = try await OCIImage.push(to: workshop.registry, "a", layers: [1000])
         for (registries, status) in [(["*"], 404), (["*", workshop.host], 200)] {
             // Loopback registries are always reached directly, so nothing connects to the proxy.
             try await run({ ($0.proxy.https, $0.mirror.registries) = ("http://u:p@\(workshop.host)", registries) }) {

@@ -15,7 +15,7 @@ import Testing
 struct PullFallbackTests {
     enum Fault: CaseIterable { case tooManyLayers, foreignLayer, unknownLayer, unusableConfig, refusedByGate }
 
-    /// Pushes an ordinary image whose layers are never read, and returns a request for it.
+    /// Pushes an OCI image whose layers are never read, and returns a request for it.
     private func push(_ fault: Fault, to host: String) async throws -> ContainerImageRequest {
         let client: RegistryClient = RegistryClient(
             configuration: RegistryConfiguration(hosts: [host: HostConfiguration(usesPlainHTTP: true)]))
@@ -60,7 +60,7 @@ struct PullFallbackTests {
             #expect(try await outcome(SHA256.hash([1]), native.reference) == .undecided)
             workshop.registry.stop()
             #expect(try await outcome(SHA256.hash([2]), native.reference) == .registrySilent)
-            for result in [ContainerImageResult.mounted, .ordinary, .undecided, .postponed] {
+            for result in [ContainerImageResult.mounted, .oci, .undecided, .postponed] {
                 #expect(agent.metrics.containerImages[result.rawValue].value == 1, "\(result)")
             }
         }
@@ -91,7 +91,7 @@ struct PullFallbackTests {
     }
 
     @Test("an ordinary image that chunkd cannot use is left to containerd", arguments: Fault.allCases)
-    func ordinary(_ fault: Fault) async throws {
+    func oci(_ fault: Fault) async throws {
         let workshop: Workshop = try Workshop()
         let request: ContainerImageRequest = try await push(fault, to: workshop.host)
         workshop.gate.setIndexerAuthorities(1)

@@ -21,7 +21,7 @@ import Testing
 @testable import OCISpec
 @testable import RegistryClient
 
-/// A gate that takes layers of ordinary images, and checks their digests.
+/// A gate that takes layers of OCI images, and checks their digests.
 final class LayerGate: Sendable {
     let path: String
     private let listener: PacketSocket
@@ -175,15 +175,15 @@ final class PullRig: Sendable {
     }
 
     /// Pulls the layers of an image that is shared by `key`, and expects them to be right.
-    /// - Parameter archive: the digest of the only layer's archive, if that is compressed with gzip.
-    func pull(_ image: OrdinaryImage, key: ManifestKey? = nil, archive: Digest? = nil, from origin: PieceSource? = nil)
+    /// - Parameter diffID: the digest of the only layer's archive, if that is compressed with gzip.
+    func pull(_ image: OCIImage, key: ManifestKey? = nil, diffID: Digest? = nil, from origin: PieceSource? = nil)
         async throws
     {
         let layers = zip(image.digests, image.blobs).dropFirst().map { digest, bytes in
-            OCISpec.OrdinaryImage.Layer(
+            OCISpec.OCIImage.Layer(
                 descriptor: Descriptor(
                     mediaType: MediaTypes.ociLayerTar, digest: digest, size: UInt64(bytes.count)),
-                compression: archive == nil ? .none : .gzip, archive: archive ?? digest)
+                compression: diffID == nil ? .none : .gzip, diffID: diffID ?? digest)
         }
         let digests = Array(image.digests.dropFirst())
         let unit = LayerExchange.Unit(
@@ -192,16 +192,16 @@ final class PullRig: Sendable {
         defer { shared?.end() }
         let routes = LayerRoutes(pieces: digests.reduce(into: [:]) { $0[$1] = shared })
         try await puller.pull(layers, of: [origin ?? source(image.repository)], with: routes, progress: { _ in })
-        #expect(gate.layers.isSuperset(of: layers.map(\.archive)))
+        #expect(gate.layers.isSuperset(of: layers.map(\.diffID)))
     }
 
     /// Pieces of an image in a file of the test's own.
-    func share(_ image: OrdinaryImage, key: ManifestKey? = nil, in file: File) throws -> SharedPull {
+    func share(_ image: OCIImage, key: ManifestKey? = nil, in file: File) throws -> LayerSpool {
         let layers = zip(image.digests, image.blobs).dropFirst().map {
             Descriptor(mediaType: MediaTypes.ociLayerTar, digest: $0, size: UInt64($1.count))
         }
         let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
-        return SharedPull(
+        return LayerSpool(
             PartSet(image.manifest, pieces, key: key), pieces, in: file,
             try SpaceBudget(directory: directory).reserve(0), from: source(image.repository))
     }

@@ -76,7 +76,7 @@ import Testing
     @Test("four nodes that pull an image at once have the registry give it about once")
     func together() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [50_000_000, 20_000_000, 3_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [50_000_000, 20_000_000, 3_000_000])
         try await with(4, registry) { nodes in
             try await withThrowingTaskGroup(of: Void.self) { group in
                 for node in nodes { group.addTask { try await node.pull(image) } }
@@ -93,7 +93,7 @@ import Testing
     @Test("a node that begins a moment later does not download what another is already downloading")
     func staggered() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
+        let image = try await OCIImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
         try await with(2, registry) { nodes in
             func isDownloadingAll(_ node: PullRig) async -> Bool {
                 guard let pull = node.cluster.partTable.providers.first else { return false }
@@ -121,7 +121,7 @@ import Testing
     @Test("what one node has pulled comes from it alone when the registry is away")
     func registryAway() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             registry.stop()
@@ -133,7 +133,7 @@ import Testing
     @Test("when its disk gets full a node gives up what it keeps for others, and they go on at the registry")
     func dropped() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             #expect(nodes[0].exchange.dropUnused() && !nodes[0].exchange.dropUnused())
@@ -145,8 +145,8 @@ import Testing
     @Test("wrong pieces of a peer cost one more transfer of them, and the peer is not asked for that repository")
     func liar() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
-        let next = try await OrdinaryImage.push(to: registry, "next", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
+        let next = try await OCIImage.push(to: registry, "next", layers: [9_000_000])
         try await with(2, registry) { nodes in
             for image in [image, next] { try await nodes[0].pull(image) }
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
@@ -167,7 +167,7 @@ import Testing
     @Test("a node stops serving a damaged piece when a peer complains, and keeps the others")
     func complaint() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             let table = try #require(
@@ -182,7 +182,7 @@ import Testing
     @Test("a damaged layer is fetched anew once the registry has been repaired, and no peer is blamed for it")
     func damagedRegistry() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             nodes[0].cluster.partTable.intercept { $1 == 0 ? await $0.read(0, mayFetch: false, wait: .zero) : .absent }
@@ -204,7 +204,7 @@ import Testing
     @Test("a file for pieces that cannot be written is given up: the pull does without, and fetches nothing for peers")
     func fullDisk() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [9_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         let file = try [UInt8]().withUnsafeBytes { try File.sealed(name: "full", $0) }
         try await with(1, registry) { nodes in
             let layer = image.digests[1]
@@ -234,7 +234,7 @@ import Testing
     @Test("a piece that does not come in time is an error")
     func slowRegistry() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [1000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(1, registry) { nodes in
             registry.pause()
             defer { registry.resume() }
@@ -262,14 +262,14 @@ import Testing
         try ProcessFixture.run(["gzip", "-1", "-k", raw])
         let packed = try File(path: raw + ".gz", flags: O_RDONLY).contents(limit: 1 << 30)
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [packed])
+        let image = try await OCIImage.push(to: registry, "app", layers: [packed])
         let archive = SHA256.hash(bytes)
         try await with(2, registry) { nodes in
-            try await nodes[0].pull(image, archive: archive)
+            try await nodes[0].pull(image, diffID: archive)
             let wrong = try File.memory(name: "wrong", size: 4 << 20)
             nodes[0].cluster.partTable.answerAll(with: wrong)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
-            try await nodes[1].pull(image, archive: archive)
+            try await nodes[1].pull(image, diffID: archive)
             // The first piece shows the lie. Some more were on their way.
             #expect((1...6).contains(nodes[1].bytes(from: "peer") / LayerPieces.size))
         }
@@ -286,16 +286,16 @@ import Testing
         var random = SeededGenerator(seed: 9)
         let bytes = random.bytes(4_300_000)
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [try packed(bytes)])
+        let image = try await OCIImage.push(to: registry, "app", layers: [try packed(bytes)])
         let member = try packed([UInt8](repeating: 65, count: 8 << 20))
         try await with(2, registry) { nodes in
-            try await nodes[0].pull(image, archive: SHA256.hash(bytes))
+            try await nodes[0].pull(image, diffID: SHA256.hash(bytes))
             let wrong = try File.memory(name: "wrong")
             try wrong.writeAll(Array(repeatElement(member, count: 600).joined()), at: 0)
             nodes[0].cluster.partTable.answerAll(with: wrong)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             nodes[1].gate.room.withLock { $0 = megabytesOfRoom << 20 }
-            try await nodes[1].pull(image, archive: SHA256.hash(bytes))
+            try await nodes[1].pull(image, diffID: SHA256.hash(bytes))
             #expect(nodes[1].bytes(from: "peer") > 0 && nodes[1].gate.taken.withLock { $0 } < 100 << 20)
         }
     }
@@ -304,7 +304,7 @@ import Testing
         "a peer that does not answer, and one that is gone, hold up a pull for some seconds", arguments: [true, false])
     func silence(isThere: Bool) async throws {
         let registry = try RegistryFixture.start()
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [30_000_000])
+        let image = try await OCIImage.push(to: registry, "app", layers: [30_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             nodes[0].cluster.partTable.intercept { _, _ in
@@ -329,7 +329,7 @@ import Testing
     func privately() async throws {
         let login = RegistryCredential.password(username: "u", password: "p")
         let registry = try RegistryFixture.start(auth: .password)
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [5_000_000], credential: login)
+        let image = try await OCIImage.push(to: registry, "app", layers: [5_000_000], credential: login)
         try await with(2, registry, credential: login) { nodes in
             try await nodes[0].pull(image, key: ManifestKey(manifest: Array("manifest".utf8)))
             let (holder, asker) = (nodes[0].cluster, nodes[1].cluster.own)

@@ -40,11 +40,11 @@ private struct StoredLayer {
 
     /// Shares it on `holder`, and returns the copy as `asker` finds it with `asked`.
     func hold(
-        _ layer: OCISpec.OrdinaryImage.Layer, on holder: PullRig, for asker: PullRig, key: LayerKey, asked: LayerKey
+        _ layer: OCISpec.OCIImage.Layer, on holder: PullRig, for asker: PullRig, key: LayerKey, asked: LayerKey
     ) throws -> PeerCopy {
         let parts = [headers, index.caibx(sizes: (min: 4096, average: 4096, max: 4 << 20))]
         let described = parts.map { Descriptor(mediaType: "", digest: SHA256.hash($0), size: UInt64($0.count)) }
-        let blob = BlobKey(blob: layer.archive, index: described[1].digest)
+        let blob = BlobKey(blob: layer.diffID, index: described[1].digest)
         let file = try File.sealed(name: "device", device)
         holder.cluster.metadata.shareMetadata(ofLayer: key) { try? File.sealed(name: "part", parts[$0 == 3 ? 0 : 1]) }
         holder.cluster.blobs.table.withLock { table in
@@ -72,10 +72,10 @@ extension TransferFaultTests {
     @Test(arguments: Fault.allCases.map(Optional.some) + [nil])
     func aRebuiltLayerKeepsToThePolicy(_ fault: Fault?) async throws {
         let (registry, good) = (try RegistryFixture.start(), try StoredLayer())
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [good.archive])
-        let layer = OCISpec.OrdinaryImage.Layer(
+        let image = try await OCIImage.push(to: registry, "app", layers: [good.archive])
+        let layer = OCISpec.OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: image.digests[1], size: UInt64(good.archive.count)),
-            compression: .none, archive: image.digests[1])
+            compression: .none, diffID: image.digests[1])
         let key = LayerKey(host: registry.host, layer, sample: Array(good.archive.suffix(4096)))
         try await PullTests().with(2, registry) { rigs in
             let (holder, node, barrier) = (rigs[0], rigs[1], Barrier())
@@ -83,7 +83,7 @@ extension TransferFaultTests {
             if fault == .damagedPeer { stored.device[4_900_000] ^= 1 }
             let asked = fault == .wrongCredentials ? LayerKey(host: registry.host, layer, sample: []) : key
             let routes = LayerRoutes(copies: [
-                layer.archive: [try stored.hold(layer, on: holder, for: node, key: key, asked: asked)]
+                layer.diffID: [try stored.hold(layer, on: holder, for: node, key: key, asked: asked)]
             ])
             try #require(await PullTests.isKnown(holder, to: node))
             if fault == .backoff {
@@ -108,7 +108,7 @@ extension TransferFaultTests {
                 barrier.isOpen.store(true, ordering: .sequentiallyConsistent)
             }
             try await pulled
-            #expect(node.gate.layers.contains(layer.archive))
+            #expect(node.gate.layers.contains(layer.diffID))
             #expect(node.metrics.rebuiltLayers.value == (isDelayed || fault == .backoff ? 1 : 0))
             let isTrusted = node.cluster.view.snapshot.selector.isUsable(holder.cluster.own, now: node.cluster.view.now)
             #expect(isTrusted == (fault != .damagedPeer))

@@ -17,7 +17,7 @@ import Testing
             blobs: blobs.map {
                 .init(
                     handle: $0.handle, digest: digest, rawSize: 1, chunkCount: $0.chunks, residentCount: 0,
-                    residentBytes: 0, graduated: false)
+                    residentBytes: 0, fullyCached: false)
             })
     }
 
@@ -25,19 +25,19 @@ import Testing
         let images = [
             info(1, [(0, 3), (1, 0), (2, 1)]), info(2, [(2, 1), (3, 2)]), info(3, []), info(4, [(0, 3), (4, 1)]),
         ]
-        var place = ScrubPlace()
+        var cursor = ScrubCursor()
         var seen: [UInt32: [Int]] = [:]
         for _ in 0..<20 {
-            guard let target = place.target(in: images) else { break }
-            seen[target.blob.handle, default: []].append(target.place.chunk)
-            place = target.place
-            place.chunk += 1
+            guard let target = cursor.target(in: images) else { break }
+            seen[target.blob.handle, default: []].append(target.cursor.chunk)
+            cursor = target.cursor
+            cursor.chunk += 1
         }
         #expect(seen == [0: [0, 1, 2], 2: [0], 3: [0, 1], 4: [0]])
-        #expect(place.target(in: images) == nil)
-        #expect(ScrubPlace().target(in: []) == nil)
+        #expect(cursor.target(in: images) == nil)
+        #expect(ScrubCursor().target(in: []) == nil)
         // An image that is gone is passed over.
-        #expect(ScrubPlace(image: SHA256.hash([9]).hex, blob: 7, chunk: 3).target(in: images)?.place.chunk != 3)
+        #expect(ScrubCursor(image: SHA256.hash([9]).hex, blob: 7, chunk: 3).target(in: images)?.cursor.chunk != 3)
     }
 
     @Test func damageThatNobodyReadsIsReplaced() async throws {

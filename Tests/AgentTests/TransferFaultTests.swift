@@ -66,7 +66,7 @@ import Testing
         ///   - password: a tenant's, for whom the node's own must not be tried.
         ///   - begun: runs once the node has the manifest.
         func download(
-            _ image: OrdinaryImage, password: String? = nil, begun: @Sendable () -> Void = {}
+            _ image: OCIImage, password: String? = nil, begun: @Sendable () -> Void = {}
         ) async throws -> Bool {
             if kind == .mirrorBlob {
                 let login: String? = password.map { $0 == "p" ? MirrorRig.good : MirrorRig.bad }
@@ -94,7 +94,7 @@ import Testing
         }
 
         /// Makes `asker` take this node for a holder of the layer, and serves `bytes` for it.
-        func hold(_ image: OrdinaryImage, as bytes: [UInt8], for asker: Node) async throws {
+        func hold(_ image: OCIImage, as bytes: [UInt8], for asker: Node) async throws {
             let holder = try FakeFileProvider(SharedFile(Self.file(image).content, key: nil), bytes)
             switch kind {
             case .layer: try await rig.pull(image)
@@ -105,7 +105,7 @@ import Testing
             try #require(await PullTests.isKnown(rig, to: asker.rig))
         }
 
-        private static func file(_ image: OrdinaryImage) -> FileList.File {
+        private static func file(_ image: OCIImage) -> FileList.File {
             FileList.File(path: "f", size: UInt64(size), digest: image.digests[1])
         }
     }
@@ -114,7 +114,7 @@ import Testing
     func aTransferKeepsToThePolicy(_ kind: Kind, _ fault: Fault) async throws {
         let credential: RegistryCredential? = fault == .wrongCredentials ? .password(username: "u", password: "p") : nil
         let registry = try RegistryFixture.start(auth: credential == nil ? .none : .password)
-        let image = try await OrdinaryImage.push(to: registry, "app", layers: [Self.size], credential: credential)
+        let image = try await OCIImage.push(to: registry, "app", layers: [Self.size], credential: credential)
         try await PullTests().with(2, registry, credential: credential) { rigs in
             let peer = try await Node(kind, rigs[0], host: registry.host)
             let node = try await Node(kind, rigs[1], host: registry.host)
@@ -185,7 +185,7 @@ import Testing
     }
 
     /// The right bytes arrive, and the peer is skipped and told.
-    private func damage(_ peer: Node, _ node: Node, _ image: OrdinaryImage) async throws {
+    private func damage(_ peer: Node, _ node: Node, _ image: OCIImage) async throws {
         var damaged: [UInt8] = image.blobs[1]
         damaged[Self.size - 1] ^= 1
         try await peer.hold(image, as: damaged, for: node)
@@ -199,7 +199,7 @@ import Testing
     }
 
     /// Nothing arrives until the barrier opens, and every byte counts toward the limit.
-    private func delay(_ node: Node, _ image: OrdinaryImage, at barrier: Barrier) async throws {
+    private func delay(_ node: Node, _ image: OCIImage, at barrier: Barrier) async throws {
         barrier.isOpen.store(false, ordering: .sequentiallyConsistent)
         async let isRight: Bool = node.download(image)
         #expect(await Wait.eventually(.seconds(30)) { barrier.isReached.load(ordering: .sequentiallyConsistent) })
@@ -210,7 +210,7 @@ import Testing
     }
 
     /// The only holder is in backoff, and is asked because the registry is down.
-    private func backOff(_ peer: Node, _ node: Node, _ image: OrdinaryImage, _ registry: RegistryFixture) async throws {
+    private func backOff(_ peer: Node, _ node: Node, _ image: OCIImage, _ registry: RegistryFixture) async throws {
         try await peer.hold(image, as: image.blobs[1], for: node)
         let (cluster, name) = (node.rig.cluster, peer.rig.cluster.own)
         cluster.transfers.skipped.withLock {

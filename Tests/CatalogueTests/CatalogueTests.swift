@@ -24,7 +24,7 @@ final class Scratch: Sendable {
 @Suite struct CatalogueTests {
     private func digest(_ number: UInt64) throws -> Digest {
         var bytes = [UInt8](repeating: 7, count: 32)
-        for place in 0..<8 { bytes[place] = UInt8(truncatingIfNeeded: number >> (8 * place)) }
+        for location in 0..<8 { bytes[location] = UInt8(truncatingIfNeeded: number >> (8 * location)) }
         return try #require(Digest(rawBytes: bytes))
     }
 
@@ -64,9 +64,9 @@ final class Scratch: Sendable {
         }
         try await catalogue.record(try image(2, blobs: [1, 3, 4], references: ["b"]))
         try await catalogue.addSource("registry.test/app", of: [try digest(1), try digest(3)])
-        try await catalogue.addPlaces(of: try key(4), try index([4, 5]))
+        try await catalogue.addLocations(of: try key(4), try index([4, 5]))
         try await catalogue.record(try image(2, blobs: [1, 3], references: []))
-        #expect(try await catalogue.places(of: [try digest(100_004)]) == [[]], "a blob goes with its last image")
+        #expect(try await catalogue.locations(of: [try digest(100_004)]) == [[]], "a blob goes with its last image")
         try await catalogue.remove(try digest(2))
         let run: [String] = statements.withLock { Array($0) } + ["SELECT manifest FROM image WHERE pinned"]
         #expect(run.contains { $0.hasPrefix("DELETE FROM place") })
@@ -211,20 +211,21 @@ final class Scratch: Sendable {
         let catalogue = try Catalogue(path: scratch.database)
         try await catalogue.record(try image(1, blobs: [10], references: []))
         try await catalogue.record(try image(2, blobs: [10, 20], references: []))
-        try await catalogue.addPlaces(of: try key(10), try index([1, 2]))
-        try await catalogue.addPlaces(of: try key(20), try index([3, 2]))
-        try await catalogue.addPlaces(of: try key(20), try index([3, 2]))
+        try await catalogue.addLocations(of: try key(10), try index([1, 2]))
+        try await catalogue.addLocations(of: try key(20), try index([3, 2]))
+        try await catalogue.addLocations(of: try key(20), try index([3, 2]))
         let shared = try digest(2 + 100_000)
         let alone = try digest(3 + 100_000)
         #expect(
-            try await catalogue.places(of: [alone, shared, try digest(5)]) == [
-                [ChunkPlace(blob: try key(20), chunk: 0)],
-                [ChunkPlace(blob: try key(10), chunk: 1), ChunkPlace(blob: try key(20), chunk: 1)], [],
+            try await catalogue.locations(of: [alone, shared, try digest(5)]) == [
+                [ChunkLocation(blob: try key(20), chunk: 0)],
+                [ChunkLocation(blob: try key(10), chunk: 1), ChunkLocation(blob: try key(20), chunk: 1)], [],
             ])
         try await catalogue.remove(try digest(2))
-        #expect(try await catalogue.places(of: [shared, alone]) == [[ChunkPlace(blob: try key(10), chunk: 1)], []])
+        #expect(
+            try await catalogue.locations(of: [shared, alone]) == [[ChunkLocation(blob: try key(10), chunk: 1)], []])
         try await catalogue.remove(try digest(1))
-        #expect(try await catalogue.places(of: [shared]) == [[]])
+        #expect(try await catalogue.locations(of: [shared]) == [[]])
     }
 
     @Test func manyChunksGoInBatches() async throws {
@@ -232,9 +233,11 @@ final class Scratch: Sendable {
         let catalogue = try Catalogue(path: scratch.database)
         try await catalogue.record(try image(1, blobs: [10], references: []))
         let contents = (0..<UInt64(Catalogue.batch * 2 + 17)).map { $0 }
-        try await catalogue.addPlaces(of: try key(10), try index(contents))
+        try await catalogue.addLocations(of: try key(10), try index(contents))
         let last = try digest(UInt64(contents.count - 1) + 100_000)
-        #expect(try await catalogue.places(of: [last]) == [[ChunkPlace(blob: try key(10), chunk: contents.count - 1)]])
+        #expect(
+            try await catalogue.locations(of: [last]) == [[ChunkLocation(blob: try key(10), chunk: contents.count - 1)]]
+        )
     }
 
     @Test func aNewerSchemaIsRefusedAndLeftAlone() throws {

@@ -141,7 +141,7 @@ import Testing
         let blobs = list.contents.map {
             GateProtocol.BlobInfo(
                 handle: 0, digest: $0.digest, rawSize: 3, chunkCount: 1, residentCount: 0, residentBytes: 0,
-                graduated: false)
+                fullyCached: false)
         }
         let event = GateProtocol.Event.image(
             .init(

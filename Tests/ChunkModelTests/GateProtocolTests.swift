@@ -39,7 +39,7 @@ import Testing
         let at = GateProtocol.ChunkAddress(blob: 7, chunk: 9)
         let blob = GateProtocol.BlobInfo(
             handle: 3, digest: digest, rawSize: 1 << 40, chunkCount: 5, residentCount: 2, residentBytes: 1 << 33,
-            graduated: true)
+            fullyCached: true)
         return [
             .helloReply(integrityGap: true, epoch: 12), .miss(at), .touched([at, at]), .touched([]),
             .filled(at: at, slot: 1, status: .writeFailed, errno: 28),

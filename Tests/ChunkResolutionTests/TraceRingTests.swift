@@ -31,31 +31,31 @@ import Testing
         #expect(ring.evicted == 12 && ring[ids[0]] == nil && ring[ids[19]] != nil)
     }
 
-    @Test mutating func slowAndFailedOnesOutliveManyOrdinaryOnes() {
+    @Test mutating func slowAndFailedOnesOutliveManyOCIOnes() {
         var ring = TraceRing(limits: limits())
         let (slow, failed, lateFailed) = (trace(), trace(), trace())
         ring.add([span(500)], of: slow)
         ring.add([span(1, isError: true)], of: failed)
         ring.add([span(1)], of: lateFailed)
         // A source that failed is of every day as long as the chunk came.
-        let ordinary = trace()
-        ring.add([span(1, isError: true, isHead: false), span(2)], of: ordinary)
+        let normal = trace()
+        ring.add([span(1, isError: true, isHead: false), span(2)], of: normal)
         // It becomes notable by what is added later.
         ring.add([span(1, isError: true)], of: lateFailed)
         for number in 0..<3000 { ring.add([span(1, at: 1000 + number)], of: trace()) }
         #expect(ring.count == 8)
         for id in [slow, failed, lateFailed] { #expect(ring[id]?.isNotable == true) }
-        #expect(ring[ordinary] == nil)
+        #expect(ring[normal] == nil)
     }
 
     @Test mutating func aBadHourDoesNotDriveOutWhatIsNormal() {
         var ring = TraceRing(limits: limits())
-        let ordinary = (0..<3).map { _ in trace() }
-        for id in ordinary { ring.add([span(1)], of: id) }
+        let normal = (0..<3).map { _ in trace() }
+        for id in normal { ring.add([span(1)], of: id) }
         let failed = (0..<100).map { _ in trace() }
         for (number, id) in failed.enumerated() { ring.add([span(1, at: number, isError: true)], of: id) }
         #expect(ring.traces.filter(\.isNotable).map(\.id) == Array(failed.suffix(5)))
-        #expect(ordinary.filter { ring[$0] != nil }.count >= 2 && ring.count <= 8)
+        #expect(normal.filter { ring[$0] != nil }.count >= 2 && ring.count <= 8)
     }
 
     @Test mutating func aTraceHasABoundAndItsHeadIsKept() {

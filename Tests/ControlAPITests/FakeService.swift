@@ -48,7 +48,8 @@ final class FakeService: ControlService {
                 quarantined: false, mountPath: "/m", bootstrapBytes: 1,
                 blobs: [
                     BlobSummary(
-                        digest: digest, rawBytes: 10, residentBytes: 5, chunks: 2, residentChunks: 1, graduated: false)
+                        digest: digest, rawBytes: 10, residentBytes: 5, chunks: 2, residentChunks: 1, fullyCached: false
+                    )
                 ], lastUsedUnixSeconds: 1.5)
         ]
         stat.integrity.quarantined = [QuarantineStat(kind: "image", name: "a", reason: "mismatch")]

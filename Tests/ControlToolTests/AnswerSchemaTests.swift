@@ -67,13 +67,13 @@ import Testing
         let inspected = try await check("image inspect", image)
         try await check("image ls", image, "-R", as: "image-ls-REF")
         try await check("image extract", image, files.path + "/extracted")
-        let ordinary = "\(registry.host)/team/ordinary:1"
-        try registry.pushOrdinaryImage(of: files.path + "/tree", to: ordinary)
+        let oci = "\(registry.host)/team/ordinary:1"
+        try registry.pushOCIImage(of: files.path + "/tree", to: oci)
         _ = try await ChunkctlRun.run(["pki", "issue", files.path + "/pki", "pipeline", "--indexer"])
         try await check(
-            "image index", ordinary, "--cert", files.path + "/pki/pipeline.crt", "--key",
+            "image index", oci, "--cert", files.path + "/pki/pipeline.crt", "--key",
             files.path + "/pki/pipeline.key")
-        let indexed = try await check("image inspect", ordinary, "--indexers", files.path + "/pki/ca.crt")
+        let indexed = try await check("image inspect", oci, "--indexers", files.path + "/pki/ca.crt")
         #expect(indexed["lazyIndex"]?["isTrusted"] == .flag(true))
         try await check("trace record", image, "--for", "100ms", "--file", files.path + "/new.trace")
         try await check("trace attach", image, try files.write("app.trace", try Self.trace(of: inspected)))

@@ -85,7 +85,7 @@ import Testing
         #expect(run.errors.contains("status 404"), "\(run.errors)")
     }
 
-    @Test func anOrdinaryLayoutIsNotTakenForFilesInSilence() async throws {
+    @Test func anOCILayoutIsNotTakenForFilesInSilence() async throws {
         let layout = directory.path + "/layout"
         try directory.write("layout/oci-layout", "{}")
         let run = try await ChunkctlRun.run(

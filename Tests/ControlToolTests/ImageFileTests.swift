@@ -142,7 +142,7 @@ struct ImageFileTests {
             try File(path: "\(source.tree)/\(name)", flags: O_WRONLY | O_CREAT).writeAll(random.bytes(6 << 20), at: 0)
         }
         let (image, pki) = (source.reference("damaged"), source.scratch.appending("pki"))
-        try source.registry.pushOrdinaryImage(of: source.tree, to: image)
+        try source.registry.pushOCIImage(of: source.tree, to: image)
         try source.require("pki", "init", pki, "--trust-domain", "test.local")
         try source.require("pki", "issue", pki, "pipeline", "--indexer")
         try source.require("image", "index", image, "--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key")
@@ -238,11 +238,11 @@ struct ImageFileTests {
         #expect(try Command.run("stat", "-c", "%a", home + "/tree", home + "/tree/bin") == "555\n\(mode)\n")
     }
 
-    @Test func ordinaryImagesAreReadThroughTheirIndexOrAsAWhole() throws {
+    @Test func ociImagesAreReadThroughTheirIndexOrAsAWhole() throws {
         let source = try Source()
         try source.make()
         let image = source.reference("ordinary")
-        try source.registry.pushOrdinaryImage(of: source.tree, to: image)
+        try source.registry.pushOCIImage(of: source.tree, to: image)
         func extract(_ name: String, of image: String, trusting authority: String) throws -> String {
             let target = source.scratch.appending(name)
             let errors = try source.require("image", "extract", image, "/data", target, "--indexers", authority)

@@ -5,7 +5,7 @@ import Testing
 
 @Suite("Lazy indexes of ordinary images", .timeLimit(.minutes(5)))
 struct ImageIndexTests {
-    /// An ordinary image in a registry, and an indexer's identity.
+    /// An OCI image in a registry, and an indexer's identity.
     private final class Work {
         let registry: RegistryFixture
         let files: TemporaryDirectory
@@ -17,7 +17,7 @@ struct ImageIndexTests {
             files = try TemporaryDirectory(prefix: "chunkctl-index")
             image = registry.host + "/team/app:1"
             try files.write("tree/file", String(repeating: "data", count: 50_000))
-            try registry.pushOrdinaryImage(of: files.path + "/tree", to: image)
+            try registry.pushOCIImage(of: files.path + "/tree", to: image)
             let pki = files.path + "/pki"
             signing = ["--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key"]
             for words in [["init", pki, "--trust-domain", "test.local"], ["issue", pki, "pipeline", "--indexer"]] {
@@ -62,7 +62,7 @@ struct ImageIndexTests {
             try await ChunkctlRun.run(["image", "index", image, "--plain-http", "-o", "json"] + more)
         }
         let (next, reuse) = (work.registry.host + "/other/app:2", ["--reuse", work.image])
-        try work.registry.pushOrdinaryImage(of: work.files.path + "/tree", to: next)
+        try work.registry.pushOCIImage(of: work.files.path + "/tree", to: next)
         let early = try await index(next, work.signing + reuse)
         #expect(early.status == 1 && (early.output + early.errors).contains("no lazy index to reuse"))
 
@@ -133,7 +133,7 @@ struct ImageIndexTests {
         }
     }
 
-    /// Takes the first layer's voucher out of the lazy index that the layout in argument 1 has.
+    /// Takes the first layer's attestation out of the lazy index that the layout in argument 1 has.
     private static let damage = """
         import hashlib, json, sys
         blobs = sys.argv[1] + "/blobs/sha256/"
@@ -174,7 +174,7 @@ struct ImageIndexTests {
     func movedTag() async throws {
         let work = try await Work()
         try work.files.write("other/file", "another image")
-        try work.registry.pushOrdinaryImage(of: work.files.path + "/other", to: "\(work.registry.host)/team/app:2")
+        try work.registry.pushOCIImage(of: work.files.path + "/other", to: "\(work.registry.host)/team/app:2")
         let front = try PythonServer.start(module: "moving_tag", arguments: [work.registry.host])
         let moved = try await ChunkctlRun.run(
             ["image", "index", "\(front.host)/team/app:1", "--plain-http", "--in-index"] + work.signing)
@@ -228,7 +228,7 @@ struct ImageIndexTests {
     func platforms() async throws {
         let work = try await Work()
         try work.files.write("other/file", "another platform")
-        try work.registry.pushOrdinaryImage(of: work.files.path + "/other", to: "\(work.registry.host)/team/app:arm")
+        try work.registry.pushOCIImage(of: work.files.path + "/other", to: "\(work.registry.host)/team/app:arm")
         var entries: [String] = []
         for (tag, architecture) in [("1", "amd64"), ("arm", "arm64")] {
             let one = "\(work.registry.host)/team/app:\(tag)"

@@ -54,7 +54,7 @@ final class ScriptedAgent: ControlService {
             blobs: [
                 BlobSummary(
                     digest: Self.digest, rawBytes: 1 << 30, residentBytes: 256 << 20, chunks: 2000, residentChunks: 500,
-                    graduated: false)
+                    fullyCached: false)
             ])
     }
 

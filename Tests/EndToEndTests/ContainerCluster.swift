@@ -132,13 +132,13 @@ extension Cluster {
         try command.require()
         try exec(1, "image", "build", references[0], references[1])
         return ContainerImage(
-            ordinary: references[0], base: references[0] + "-base", converted: references[1],
+            oci: references[0], base: references[0] + "-base", converted: references[1],
             repository: "test/\(name)",
             sums: TemporaryDirectory.text(of: made.appending("sums")),
             baseSums: TemporaryDirectory.text(of: made.appending("base-sums")))
     }
 
-    /// Makes a lazy index of an ordinary image, signed by an indexer that the nodes trust, and stores it beside the image.
+    /// Makes a lazy index of an OCI image, signed by an indexer that the nodes trust, and stores it beside the image.
     func index(_ image: String, on node: Int = 1) throws {
         let authority = directory + "/pki"
         if !Directory.exists(authority + "/pipeline.crt") {
@@ -152,12 +152,12 @@ extension Cluster {
 /// An image to run containers of, in both forms.
 struct ContainerImage {
     /// Made of layers, of which later ones replace, hide and add files.
-    let ordinary: String
-    /// Has the lower layers of the ordinary one.
+    let oci: String
+    /// Has the lower layers of the OCI one.
     let base: String
     /// A chunkd image made from it.
     let converted: String
-    /// Of the ordinary one; the other's has `-chunkd` behind.
+    /// Of the OCI one; the other's has `-chunkd` behind.
     let repository: String
     /// The output of `sha256sum` in a container of the image, for all files beneath /data, by name.
     let sums: String

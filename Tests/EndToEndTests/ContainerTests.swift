@@ -51,7 +51,7 @@ extension EndToEnd {
         @Test(
             "an ordinary image is pulled, run, read, written to and removed, and its space is free again",
             arguments: snapshotters)
-        func ordinary(snapshotter: String) async throws {
+        func oci(snapshotter: String) async throws {
             let cluster = try node(snapshotter)
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             let runtime = try cluster.startContainerd(1, snapshotter: snapshotter)
@@ -59,19 +59,19 @@ extension EndToEnd {
             let pod = try await runtime.runPod("pod")
             let before = try cluster.snapshots(1, of: snapshotter)
             let used = try cluster.stored(1)
-            try await runtime.pull(image.ordinary)
-            let container = try await runtime.start("first", of: image.ordinary, in: pod)
+            try await runtime.pull(image.oci)
+            let container = try await runtime.start("first", of: image.oci, in: pod)
             try cluster.expectGreeting(of: "first")
             try await Self.expectFiles(of: image, in: container, runtime)
             try await Self.expectWrite(in: container, runtime)
             #expect(try cluster.stored(1) > used + 16 << 20)
 
             // Its writes are visible only to itself.
-            let other = try await runtime.start("second", of: image.ordinary, in: pod)
+            let other = try await runtime.start("second", of: image.oci, in: pod)
             try await Self.expectWrite(in: other, runtime)
             for id in [container, other] { try await runtime.remove(container: id) }
-            try await runtime.removeImage(image.ordinary)
-            #expect(try await runtime.imageNames().contains(image.ordinary) == false)
+            try await runtime.removeImage(image.oci)
+            #expect(try await runtime.imageNames().contains(image.oci) == false)
             try expectOnly(before, cluster, snapshotter)
             // chunkd removes its images after containerd's answer.
             let isFree = try Wait.until(.seconds(20)) { try cluster.stored(1) < used + 1 << 20 }
@@ -129,19 +129,19 @@ extension EndToEnd {
             let runtime = try cluster.startContainerd(1, snapshotter: snapshotter)
             let pod = try await runtime.runPod("pod")
             let before = try cluster.snapshots(1, of: snapshotter)
-            try await runtime.pull(image.ordinary)
-            let container = try await runtime.start("first", of: image.ordinary, in: pod)
+            try await runtime.pull(image.oci)
+            let container = try await runtime.start("first", of: image.oci, in: pod)
             try await Self.expectWrite(in: container, runtime)
             for signal in ["TERM", "KILL"] {
                 try cluster.restartContainerd(1, signal: signal)
                 #expect(try await runtime.state(container).isRunning, "after SIG\(signal)")
                 try await Self.expectFiles(of: image, in: container, runtime)
-                let other = try await runtime.start("after-\(signal)", of: image.ordinary, in: pod)
+                let other = try await runtime.start("after-\(signal)", of: image.oci, in: pod)
                 try await Self.expectWrite(in: other, runtime)
                 try await runtime.remove(container: other)
             }
             try await runtime.remove(container: container)
-            try await runtime.removeImage(image.ordinary)
+            try await runtime.removeImage(image.oci)
             try expectOnly(before, cluster, snapshotter)
             try await runtime.remove(pod)
         }

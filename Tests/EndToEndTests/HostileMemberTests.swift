@@ -20,7 +20,7 @@ extension EndToEnd {
             try cluster.decoded(try cluster.script("scenarios/hostile-member", ["3", "result"]))
         }
 
-        /// LOGIN MANIFEST: pulls an ordinary image's layers through the node's mirror, as containerd does, and hashes them.
+        /// LOGIN MANIFEST: pulls an OCI image's layers through the node's mirror, as containerd does, and hashes them.
         private static let pull = """
             url=http://127.0.0.1:4712/v2/test/app registry=ns=\(Cluster.registry)
             layers=$(curl -sSf -u "$1" "$url/manifests/$2?$registry" | jq -r '.layers[].digest')
@@ -48,7 +48,7 @@ extension EndToEnd {
 
             // Node 1 is in the zone of node 3, and would ask it before node 2 for parts as well.
             try cluster.scenario("hostile-member", "3")
-            // It claims the chunkd image's blob, that image's metadata, and the ordinary image.
+            // It claims the chunkd image's blob, that image's metadata, and the OCI image.
             var claims = 0
             let isBelieved = try Wait.until(.seconds(30)) {
                 claims = try cluster.peer(3, of: 1)?.completeBlobs ?? 0

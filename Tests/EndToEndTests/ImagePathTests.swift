@@ -49,7 +49,7 @@ extension EndToEnd {
             #expect(
                 try Wait.until(.seconds(20)) { try node.stat().graduatedBlobs == 1 }, "the blob has not graduated")
             let before = try node.stat()
-            #expect(before.images.first?.blobs.first?.graduated == true)
+            #expect(before.images.first?.blobs.first?.fullyCached == true)
 
             try node.dropCaches()
             try images.compare(tree, mount)

@@ -142,28 +142,28 @@ extension EndToEnd {
             let cluster: Cluster = try Cluster(nodes: 2, without: [.hydration], hasPrivateRegistry: true)
             let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 2)
             try Command.run(Programs.path("chunkctl"), "pki", "issue", cluster.authority, "pipeline", "--indexer")
-            for reference in [image.base, image.ordinary] {
+            for reference in [image.base, image.oci] {
                 try cluster.exec(
                     1, "image", "index", reference, "--cert", cluster.authority + "/pipeline.crt", "--key",
                     cluster.authority + "/pipeline.key")
             }
             try cluster.mount(1, image.base)
             try cluster.exec(1, "umount", cluster.path(1, "mnt"))
-            _ = try start(image.ordinary, on: 1, cluster, trace: "absent")
+            _ = try start(image.oci, on: 1, cluster, trace: "absent")
 
-            var found: [Substring] = try start(image.ordinary, on: 2, cluster, trace: "absent")
+            var found: [Substring] = try start(image.oci, on: 2, cluster, trace: "absent")
             #expect(found.count == 1 && found.first?.contains("/manifests/1 ") == true, "\(found)")
             #expect(try cluster.images(2).flatMap(\.blobs).allSatisfy { $0.residentChunks == 0 })
             let script: String = "cd \(cluster.path(2, "mnt")); find data -type f | LC_ALL=C sort | xargs sha256sum"
             #expect(try Command.run("sh", "-c", script).replacing("  data", with: "  /data") == image.sums)
-            try remove(image.ordinary, from: 2, cluster)
+            try remove(image.oci, from: 2, cluster)
 
             // A restart keeps the index, and forgets that there is no trace.
             try cluster.scenario("restart", "1")
             try #require(try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2]) })
             let isFromPeer: Bool = try Wait.until(.seconds(30)) {
-                found = try start(image.ordinary, on: 2, cluster, trace: "absent")
-                try remove(image.ordinary, from: 2, cluster)
+                found = try start(image.oci, on: 2, cluster, trace: "absent")
+                try remove(image.oci, from: 2, cluster)
                 return !found.contains { $0.contains("/blobs/") }
             }
             #expect(isFromPeer, "\(found)")

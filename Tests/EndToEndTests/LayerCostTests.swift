@@ -126,9 +126,9 @@ extension EndToEnd {
             try node.killAgent()
             let path = try Command.run("find", node.stateDirectory + "/agent/content", "-name", "*.places").dropLast()
             let file = try File(path: String(path), flags: O_RDWR)
-            // The lowest bit of each place's offset in the archive (docs/internals/formats/lazy.md).
-            for place in 1..<UInt64(try file.bytes(at: 8, count: 1)[0]) {
-                let at = 16 + 40 * place + 4
+            // The lowest bit of each checkpoint's offset in the archive (docs/internals/formats/lazy.md).
+            for checkpoint in 1..<UInt64(try file.bytes(at: 8, count: 1)[0]) {
+                let at = 16 + 40 * checkpoint + 4
                 try file.writeAll([try file.bytes(at: at, count: 1)[0] ^ 1], at: at)
             }
             try node.startAgent()

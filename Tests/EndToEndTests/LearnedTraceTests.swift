@@ -16,7 +16,7 @@ extension EndToEnd {
         func laterNode(isNative: Bool) throws {
             let cluster = try Cluster(nodes: 2, without: [.hydration, .readAhead], hasPrivateRegistry: true)
             let image = try cluster.makeContainerImage("app", megabytes: 16)
-            let reference = isNative ? image.converted : image.ordinary
+            let reference = isNative ? image.converted : image.oci
             if !isNative { try cluster.index(reference, on: 1) }
             func read(_ node: Int) throws -> String {
                 try Command.run(

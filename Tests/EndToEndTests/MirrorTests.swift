@@ -33,7 +33,7 @@ extension EndToEnd {
 
         /// How often the registry has given each blob of a repository, whole or in part.
         private func gets(_ cluster: Cluster, _ image: ContainerImage) throws -> [String: Int] {
-            let manifest = try cluster.manifest(of: image.ordinary)
+            let manifest = try cluster.manifest(of: image.oci)
             let found = cluster.downloads(of: image.repository).filter { $0.status < 300 && manifest.contains($0.name) }
             return Dictionary(grouping: found, by: \.name).mapValues(\.count)
         }
@@ -44,7 +44,7 @@ extension EndToEnd {
             let image = try cluster.makeContainerImage("app", megabytes: 24)
             let before = try gets(cluster, image)
             try await withThrowingTaskGroup(of: Void.self) { group in
-                for runtime in runtimes { group.addTask { _ = try await runtime.pull(image.ordinary) } }
+                for runtime in runtimes { group.addTask { _ = try await runtime.pull(image.oci) } }
                 try await group.waitForAll()
             }
             let after = try gets(cluster, image)
@@ -61,7 +61,7 @@ extension EndToEnd {
             #expect(shared.reduce(0, +) > fetched.reduce(0, +))
             for (number, runtime) in runtimes.enumerated() {
                 let pod = try await runtime.runPod("pod-\(number)")
-                let container = try await runtime.start("c\(number)", of: image.ordinary, in: pod)
+                let container = try await runtime.start("c\(number)", of: image.oci, in: pod)
                 try await Containers.expectFiles(of: image, in: container, runtime)
                 try await runtime.remove(container: container)
                 try await runtime.remove(pod)
@@ -72,9 +72,9 @@ extension EndToEnd {
         func lost() async throws {
             let (cluster, runtimes) = try scene(nodes: 2)
             let image = try cluster.makeContainerImage("app", megabytes: 4)
-            _ = try await runtimes[0].pull(image.ordinary)
+            _ = try await runtimes[0].pull(image.oci)
             try loseLargeBlobs(cluster)
-            _ = try await runtimes[1].pull(image.ordinary)
+            _ = try await runtimes[1].pull(image.oci)
             let stat = try #require(try cluster.stat(2).mirror)
             #expect(stat.bytesFromPeers > 4_000_000 && stat.cacheBytes > 4_000_000 && stat.failures == 0)
             // The sender counts a blob after its last byte has left.
@@ -96,13 +96,13 @@ extension EndToEnd {
             let image = try cluster.makeContainerImage("app", megabytes: 4)
             let (user, password) = try #require(cluster.login)
             func pull(_ number: Int, with password: String) async throws {
-                _ = try await runtimes[number].pull(image.ordinary, username: user, password: password)
+                _ = try await runtimes[number].pull(image.oci, username: user, password: password)
             }
-            await #expect(throws: (any Error).self) { _ = try await runtimes[0].pull(image.ordinary) }
+            await #expect(throws: (any Error).self) { _ = try await runtimes[0].pull(image.oci) }
             await #expect(throws: (any Error).self) { try await pull(0, with: "wrong") }
             try await pull(0, with: password)
             try loseLargeBlobs(cluster)
-            await #expect(throws: (any Error).self) { _ = try await runtimes[1].pull(image.ordinary) }
+            await #expect(throws: (any Error).self) { _ = try await runtimes[1].pull(image.oci) }
             await #expect(throws: (any Error).self) { try await pull(1, with: "wrong") }
             #expect(try cluster.stat(2).mirror?.bytesFromPeers == 0)
             try await pull(1, with: password)
@@ -116,7 +116,7 @@ extension EndToEnd {
             let (cluster, runtimes) = try scene(nodes: 1)
             let image = try cluster.makeContainerImage("app", megabytes: 24)
             try cluster.throttleRegistry()
-            let pulling = Task { try await runtimes[0].pull(image.ordinary) }
+            let pulling = Task { try await runtimes[0].pull(image.oci) }
             let new = cluster.path(1, "state/agent/mirror/new")
             let isUnderWay = await Self.off {
                 Wait.until(.seconds(30)) {
@@ -130,10 +130,10 @@ extension EndToEnd {
             try cluster.scenario("kill", "1")
             try cluster.releaseRegistry()
             _ = try await pulling.value
-            try await runtimes[0].removeImage(image.ordinary)
-            _ = try await runtimes[0].pull(image.ordinary)
+            try await runtimes[0].removeImage(image.oci)
+            _ = try await runtimes[0].pull(image.oci)
             let pod = try await runtimes[0].runPod("pod")
-            let container = try await runtimes[0].start("c", of: image.ordinary, in: pod)
+            let container = try await runtimes[0].start("c", of: image.oci, in: pod)
             try await Containers.expectFiles(of: image, in: container, runtimes[0])
             try await runtimes[0].remove(container: container)
             try await runtimes[0].remove(pod)

@@ -140,9 +140,9 @@ extension EndToEnd.Containers {
             try cluster.scenario("kill", "1")
             // Everything that it reads is resident: no process has to bring its bytes.
             try await node.read(try await node.start("second"))
-            try await runtime.pull(node.image.ordinary)
-            let ordinary = try await runtime.start("third", of: node.image.ordinary, in: node.pod)
-            try await node.read(ordinary)
+            try await runtime.pull(node.image.oci)
+            let oci = try await runtime.start("third", of: node.image.oci, in: node.pod)
+            try await node.read(oci)
             try cluster.scenario("restart", "1")
             #expect(try cluster.images(1).map(\.mounted) == [true])
             try await runtime.remove(node.pod)
@@ -156,11 +156,11 @@ extension EndToEnd.Containers {
             try await node.read(try await node.start("first"))
             try cluster.script("containerd", ["stop", "1"])
             try cluster.scenario("reboot", "1")
-            // chunkd itself may be such a container: an ordinary image, on a node without chunkd.
+            // chunkd itself may be such a container: an OCI image, on a node without chunkd.
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             let pod = try await runtime.runPod("agent")
-            try await runtime.pull(node.image.ordinary)
-            let agent = try await runtime.start("agent", of: node.image.ordinary, in: pod)
+            try await runtime.pull(node.image.oci)
+            let agent = try await runtime.start("agent", of: node.image.oci, in: pod)
             try await EndToEnd.Containers.expectFiles(of: node.image, in: agent, runtime)
             // It serves the node, and what was there before runs again.
             try cluster.scenario("restart", "1")

@@ -7,7 +7,7 @@ import Testing
 @Suite struct ThreadPlacementTests {
     private var placement = ThreadPlacement(maxThreads: 4)
 
-    private mutating func begin(_ origin: String = "a", isDownload: Bool = true) -> ThreadPlacement.Place {
+    private mutating func begin(_ origin: String = "a", isDownload: Bool = true) -> ThreadPlacement.Location {
         placement.begin(origin, isDownload: isDownload) { _ in true }
     }
 
@@ -57,7 +57,7 @@ import Testing
         let seed = SeededGenerator.seedOfThisRun(environment: [:])
         print("seed \(seed)")
         var generator = SeededGenerator(seed: seed)
-        var running: [ThreadPlacement.Place] = []
+        var running: [ThreadPlacement.Location] = []
         var idle: [String: [Int]] = [:]
         for _ in 0..<5000 {
             let origin = "\(Int.random(in: 0..<3, using: &generator))"

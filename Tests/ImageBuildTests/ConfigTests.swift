@@ -38,7 +38,7 @@ struct ConfigTests {
     @Test func whatIsGivenReplacesTheSourcesAndTheRestStays() async throws {
         var tar = TarArchive()
         tar.add("file", .file, [1])
-        var image = OrdinaryImage(layers: [tar])
+        var image = OCIImage(layers: [tar])
         image.config = #"""
             "config":{"Cmd":["old"],"Entrypoint":["/old"],"Env":["A=1","B=2","A=3"],"Labels":{"kept":"1"},"StopSignal":"SIGINT"}
             """#

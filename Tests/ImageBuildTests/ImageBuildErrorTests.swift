@@ -76,7 +76,7 @@ struct ImageBuildErrorTests {
         var tar = TarArchive()
         let large = [UInt8](repeating: 1, count: 60_000)
         tar.add("a/b/file", xattrs: (0..<5).map { ("user.\($0)", large) })
-        try OrdinaryImage(layers: [tar]).write(to: workshop.path("source"), tag: "t")
+        try OCIImage(layers: [tar]).write(to: workshop.path("source"), tag: "t")
         let found = await refusal(.layout(path: workshop.path("source"), tag: "t"))
         #expect(
             found?.code == .invalidImage && found?.message.contains("/a/b/file") == true, "\(String(describing: found))"

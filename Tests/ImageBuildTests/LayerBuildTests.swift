@@ -69,14 +69,14 @@ struct LayerBuildTests {
         return out
     }
 
-    private func source(_ image: OrdinaryImage, _ name: String = "source") throws -> ImageSource {
+    private func source(_ image: OCIImage, _ name: String = "source") throws -> ImageSource {
         try image.write(to: workshop.path(name), tag: "t")
         return .layout(path: workshop.path(name), tag: "t")
     }
 
     @Test(.enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
     func whiteoutsLinksOwnersAndDevicesAreApplied() async throws {
-        try await workshop.build(try source(OrdinaryImage(layers: [lower(), upper()])))
+        try await workshop.build(try source(OCIImage(layers: [lower(), upper()])))
         let found = try await listing()
         #expect(found["gone"] == nil && found["gone-directory"] == nil && found["gone-directory/inner"] == nil)
         #expect(found["opaque/old"] == nil && found["opaque/deep"] == nil && found["opaque/new"] != nil)
@@ -107,9 +107,9 @@ struct LayerBuildTests {
 
     @Test func allWaysToPackLayersGiveTheSameImage() async throws {
         var digests: [Digest] = []
-        for compression in [OrdinaryImage.Compression.gzip, .zstd, .none] {
+        for compression in [OCIImage.Compression.gzip, .zstd, .none] {
             for docker in [false, true] where !(docker && compression == .zstd) {
-                var image = OrdinaryImage(layers: [lower(), upper()])
+                var image = OCIImage(layers: [lower(), upper()])
                 image.compression = compression
                 image.usesDockerTypes = docker
                 let name = "\(compression)-\(docker)"
@@ -121,7 +121,7 @@ struct LayerBuildTests {
     }
 
     @Test func theConfigIsKeptButForItsLayers() async throws {
-        var image = OrdinaryImage(layers: [lower()])
+        var image = OCIImage(layers: [lower()])
         image.config = #"""
             "created":"2020-01-02T03:04:05.678Z","author":"ü/\"x\"","config":{"Cmd":["/bin/sh","-c","echo a/b"],"User":"7:8",\#
             "Healthcheck":{"Interval":30000000000},"Labels":{"sha256:looks":"like a digest"}},"x-other":[1,2.5,null,true,18446744073709551615]
@@ -144,7 +144,7 @@ struct LayerBuildTests {
     }
 
     @Test func theManifestIsCanonicalAndKeepsTheTokenRule() async throws {
-        let result = try await workshop.build(try source(OrdinaryImage(layers: [lower()])))
+        let result = try await workshop.build(try source(OCIImage(layers: [lower()])))
         let text = String(decoding: try await workshop.documents().manifest, as: UTF8.self)
         let summary = try await workshop.inspect()
         #expect(summary.manifestDigest == result.manifestDigest)
@@ -197,7 +197,7 @@ struct LayerBuildTests {
         for (number, tar) in hostile.enumerated() {
             do {
                 try await workshop.build(
-                    try source(OrdinaryImage(layers: [tar]), "hostile\(number)"), to: "hostile\(number).image")
+                    try source(OCIImage(layers: [tar]), "hostile\(number)"), to: "hostile\(number).image")
             } catch let error as ImageBuildError { #expect(error.code == .unsupported, "layer \(number): \(error)") }
             #expect(try Directory.names(outside) == ["victim"], "layer \(number)")
             #expect(try workshop.contents(outside + "/victim") == [1], "layer \(number)")
@@ -213,11 +213,11 @@ struct LayerBuildTests {
         for platform in platforms + [Platform(os: "unknown", architecture: "unknown")] {
             var tar = lower()
             tar.add("for-\(platform.architecture)", .file, [1])
-            var image = OrdinaryImage(layers: [tar])
+            var image = OCIImage(layers: [tar])
             image.platform = platform
             entries.append(try image.write(to: layout))
         }
-        try OrdinaryImage.index([(try OrdinaryImage.nested(entries, layout), "multi")], layout)
+        try OCIImage.index([(try OCIImage.nested(entries, layout), "multi")], layout)
         return .layout(path: layout, tag: "multi")
     }
 
@@ -247,7 +247,7 @@ struct LayerBuildTests {
         await #expect(throws: ImageBuildError.self) {
             try await workshop.build(source, to: "none") { $0.platforms = [missing] }
         }
-        try OrdinaryImage(layers: [lower()]).write(to: workshop.path("single"), tag: "t")
+        try OCIImage(layers: [lower()]).write(to: workshop.path("single"), tag: "t")
         let single = ImageSource.layout(path: workshop.path("single"), tag: "t")
         for platforms in [[other], [other, .current]] {
             await #expect(throws: ImageBuildError.self, "it is for this machine only") {
@@ -258,7 +258,7 @@ struct LayerBuildTests {
 
     @Test func damagedSourcesAreRefusedAndNamed() async throws {
         func refusal(_ name: String, _ damage: (String) throws -> Void) async throws -> ImageBuildError.Code? {
-            let damaged = try source(OrdinaryImage(layers: [lower()]), name)
+            let damaged = try source(OCIImage(layers: [lower()]), name)
             try damage(workshop.path(name))
             do {
                 try await workshop.build(damaged, to: name + ".image")
@@ -282,7 +282,7 @@ struct LayerBuildTests {
         #expect(
             try await refusal("no-json") { try Directory.replaceFile($0 + "/index.json", Array("{".utf8)) }
                 == .badSource)
-        let tagged = try source(OrdinaryImage(layers: [lower()]), "tags")
+        let tagged = try source(OCIImage(layers: [lower()]), "tags")
         #expect(tagged.description.hasSuffix(":t"))
         await #expect(throws: ImageBuildError.self) {
             try await workshop.build(.layout(path: workshop.path("tags"), tag: "other"), to: "x")
@@ -295,14 +295,14 @@ struct LayerBuildTests {
         first.add("file", .file, [1])
         var second = TarArchive()
         second.add("file", .file, [2, 2])
-        for compression in [OrdinaryImage.Compression.gzip, .zstd] {
-            var image = OrdinaryImage(layers: [first, second, first])
+        for compression in [OCIImage.Compression.gzip, .zstd] {
+            var image = OCIImage(layers: [first, second, first])
             image.compression = compression
             let name = "\(compression)"
             let repeated = try await workshop.build(try source(image, name), to: name + ".image")
             #expect(repeated.fileBytes == 1, "the last layer wins")
         }
-        let empty = try await workshop.build(try source(OrdinaryImage(layers: []), "empty"), to: "empty.image")
+        let empty = try await workshop.build(try source(OCIImage(layers: []), "empty"), to: "empty.image")
         #expect(empty.files == 1 && empty.rawSize == 0)
     }
 
@@ -314,7 +314,7 @@ struct LayerBuildTests {
         }
         var blobs: [[Digest]] = []
         for (number, layers) in [[lower(), app("one")], [lower(), upper(), app("two")]].enumerated() {
-            try await workshop.build(try source(OrdinaryImage(layers: layers), "\(number)"), to: "image-\(number)")
+            try await workshop.build(try source(OCIImage(layers: layers), "\(number)"), to: "image-\(number)")
             blobs.append(try await workshop.inspect("image-\(number)").blobs.map(\.digest))
         }
         #expect(blobs[0].count == 2 && blobs[1].count == 3 && blobs[0][0] == blobs[1][0])
@@ -330,13 +330,13 @@ struct LayerBuildTests {
         var other = TarArchive()
         other.add("other", .file, [2], mtime: 7)
         // The first layer is hidden by the second, which has the same data as the third.
-        let image = OrdinaryImage(layers: [layer(1), layer(2), other])
+        let image = OCIImage(layers: [layer(1), layer(2), other])
         let result = try await workshop.build(try source(image))
         #expect(try await workshop.inspect().blobs.count == 1 && result.rawSize == 4096 && result.fileBytes == 2)
     }
 
     @Test func aLayerWithTheChunksOfAnEarlierOneKeepsItsBlob() async throws {
-        let image = try source(OrdinaryImage(layers: [lower(), upper()]))
+        let image = try source(OCIImage(layers: [lower(), upper()]))
         try await workshop.build(image, tag: "1") { $0.format = .zstd(level: 1) }
         let second = try await workshop.build(image, tag: "2") { $0.reusedTag = "1" }
         #expect(try await workshop.inspect(tag: "1").blobs == workshop.inspect(tag: "2").blobs)
@@ -344,7 +344,7 @@ struct LayerBuildTests {
     }
 
     @Test func chunkdImagesAreNoSource() async throws {
-        try await workshop.build(try source(OrdinaryImage(layers: [lower()])))
+        try await workshop.build(try source(OCIImage(layers: [lower()])))
         do {
             try await workshop.build(.layout(path: workshop.path("image"), tag: nil), to: "again")
             Issue.record("built an image of an image's parts")

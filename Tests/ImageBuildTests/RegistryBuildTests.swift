@@ -32,7 +32,7 @@ struct RegistryBuildTests {
         let registry = try RegistryFixture.start()
         defer { registry.stop() }
         let client = client(registry)
-        var image = OrdinaryImage(layers: [layer()])
+        var image = OCIImage(layers: [layer()])
         image.compression = .zstd
         try image.write(to: workshop.path("source"), tag: "t")
         try Command.run(
@@ -64,7 +64,7 @@ struct RegistryBuildTests {
             two.stop()
         }
         let client = client(one, two)
-        try OrdinaryImage(layers: [layer()]).write(to: workshop.path("source"), tag: "t")
+        try OCIImage(layers: [layer()]).write(to: workshop.path("source"), tag: "t")
         let built = try await ImageBuilder(options: try workshop.options(), registry: client).build(
             source: .layout(path: workshop.path("source"), tag: "t"),
             destination: .registry(try Reference("\(one.host)/a/b:x")))

@@ -103,7 +103,7 @@ struct ReuseTests {
         let tree = try tree(files: 2, seed: printedSeed())
         var tar = TarArchive()
         tar.add("file", .file, [1])
-        try OrdinaryImage(layers: [tar]).write(to: workshop.path("image"), tag: "ordinary")
+        try OCIImage(layers: [tar]).write(to: workshop.path("image"), tag: "ordinary")
         for tag in ["missing", "ordinary"] {
             let error = await #expect(throws: ImageBuildError.self) {
                 try await workshop.build(.directory(tree), tag: "new") { $0.reusedTag = tag }

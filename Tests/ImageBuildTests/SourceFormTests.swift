@@ -20,15 +20,15 @@ struct SourceFormTests {
         images = try [Platform(os: "unknown", architecture: "unknown"), arm, amd].map { [layout] platform in
             var layer: TarArchive = TarArchive()
             layer.add(platform.architecture, .file, [1])
-            var image: OrdinaryImage = OrdinaryImage(layers: [layer])
+            var image: OCIImage = OCIImage(layers: [layer])
             (image.platform, image.compression) = (platform, .none)
             var entry: Descriptor = try image.write(to: layout)
             entry.platform = nil
             return entry
         }
         var entries: [Descriptor] = images
-        for _ in 0..<3 { entries = [try OrdinaryImage.nested(entries, layout)] }
-        try OrdinaryImage.index([(entries[0], "t")], layout)
+        for _ in 0..<3 { entries = [try OCIImage.nested(entries, layout)] }
+        try OCIImage.index([(entries[0], "t")], layout)
     }
 
     @Test func aLayoutGivesTheImageWhoseConfigNamesThePlatform() async throws {

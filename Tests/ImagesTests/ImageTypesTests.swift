@@ -25,7 +25,7 @@ private func image(_ number: UInt32, mounted: Bool = false, blobs: [UInt32] = []
         blobs: blobs.map {
             GateProtocol.BlobInfo(
                 handle: $0, digest: key($0).blob, rawSize: 200, chunkCount: 2, residentCount: 1, residentBytes: 100,
-                graduated: false)
+                fullyCached: false)
         })
 }
 
@@ -201,8 +201,8 @@ struct EvictionPolicyTests {
 
     @Test func aPullProvesAccessOnlyUpToItsHighestLayer() async throws {
         try await withParts { parts in
-            let archives: [Digest] = (1...3).map { key($0).blob }
-            let list: String = archives.map { "\"\($0)\"" }.joined(separator: ",")
+            let diffIDs: [Digest] = (1...3).map { key($0).blob }
+            let list: String = diffIDs.map { "\"\($0)\"" }.joined(separator: ",")
             let config: [UInt8] = Array(#"{"rootfs":{"type":"layers","diff_ids":[\#(list)]}}"#.utf8)
             let layers: [Descriptor] = (1...3).map {
                 Descriptor(mediaType: "application/vnd.oci.image.layer.v1.tar+gzip", digest: digest($0), size: 10)
@@ -219,7 +219,7 @@ struct EvictionPolicyTests {
                     blobs: image(0, blobs: blobs).blobs)
                 table.states[manifest] = ImageTable.State(info: info)
                 await table.readListings(parts)
-                return zip(layers, archives).map {
+                return zip(layers, diffIDs).map {
                     table.states.has(.listed(.access(LayerPair(stored: $0.digest, content: $1))))
                 }
             }

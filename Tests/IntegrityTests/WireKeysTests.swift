@@ -46,13 +46,13 @@ import Testing
         #expect(try name(ManifestKey(manifest: Array("b".utf8)), "a", "b") != right)
     }
 
-    @Test func anOrdinaryImageIsNamedByItsManifest() throws {
+    @Test func anOCIImageIsNamedByItsManifest() throws {
         let key = ManifestKey(manifest: Array(#"{"schemaVersion":2}"#.utf8))
         #expect(
-            WireID.wholeImage(try digest(1), key: nil).hex
+            WireID.partSet(try digest(1), key: nil).hex
                 == "36f04d1ec91f0f7026e7741d67b5c6b41145c8eeceb05debc6776efac2deec9a")
         #expect(
-            WireID.wholeImage(try digest(1), key: key).hex
+            WireID.partSet(try digest(1), key: key).hex
                 == "38268c77efcf1f76b560a054ebf1ca0c27076a28b4fae0e19462559041431f74")
     }
 

@@ -252,8 +252,8 @@ struct GateTests {
         for chunk in 0..<image.index.count {
             try client.fill(.init(blob: handle, chunk: UInt32(chunk)), image.chunk(chunk))
         }
-        let graduated = Wait.until(.seconds(20)) { (try? client.counters()[.graduations]) == 1 }
-        #expect(graduated)
+        let fullyCached = Wait.until(.seconds(20)) { (try? client.counters()[.graduations]) == 1 }
+        #expect(fullyCached)
         let before = try client.counters()[.events]
         #expect(
             try Readers(4, path: info.path + "/big", offset: 0, length: big.count).wait()
@@ -266,7 +266,7 @@ struct GateTests {
         let again = try RunningGate(scratch)
         let other = try again.connect()
         let reopened = try other.open(image)
-        #expect(reopened.blobs.first?.graduated == true)
+        #expect(reopened.blobs.first?.fullyCached == true)
         #expect(reopened.tainted == false)
     }
 

@@ -187,9 +187,9 @@ struct HostileAgentTests {
         let mount = try await victim.prepare("container", parent: try await victim.pull(image))
         #expect(mount.type == "overlay")
         #expect(victim.requests.withLock { $0.isEmpty }, "chunkd was asked for what is here")
-        // An ordinary image, of which chunkd says nothing either.
-        let ordinary = try await victim.prepare("b", layerOf: try self.image("ordinary", 3).digest)
-        #expect(ordinary.type == "bind" && ordinary.options == ["rw", "rbind"])
+        // An OCI image, of which chunkd says nothing either.
+        let oci = try await victim.prepare("b", layerOf: try self.image("ordinary", 3).digest)
+        #expect(oci.type == "bind" && oci.options == ["rw", "rbind"])
     }
 
     @Test func containerdIsServedByWayOfAnotherGateToo() async throws {

@@ -144,7 +144,7 @@ struct ManyPowerCutsTests {
             guard isRight else { throw FixtureError("a read went wrong") }
         }
         // Complete means recorded on disk.
-        if try client.open(item.image, mount: false).blobs.first?.graduated == true {
+        if try client.open(item.image, mount: false).blobs.first?.fullyCached == true {
             let now = try disk.recordedBytes()
             item.safe.withLock { if $0.last?.upperBound != .max { $0.append(now..<UInt64.max) } }
         }

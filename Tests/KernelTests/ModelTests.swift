@@ -25,7 +25,7 @@ final class ModelTests {
             validity: .days(1))
         let files = try authority.issue(indexer: try #require(NodeName("pipeline")), validity: .days(1))
         let pem = try Self.contents(files.certificate)
-        signer = (try #require(LayerVoucher.certificate(inPEM: pem)), try Self.contents(files.key))
+        signer = (try #require(LayerAttestation.certificate(inPEM: pem)), try Self.contents(files.key))
         arguments = ["--indexers", authority.bundle]
         gate = try RunningGate(scratch, arguments: arguments)
         client = try gate.connect()
@@ -79,14 +79,15 @@ final class ModelTests {
     private func offer(_ index: ChunkIndex, as claimed: FileContent? = nil) throws -> Int32 {
         let content = try #require(claimed ?? index.file)
         let encoded = index.caibx(sizes: (4096, 4096, 4096))
-        let voucher = try #require(
-            LayerVoucher(file: content, index: SHA256.hash(encoded)).signed(by: signer.certificate, key: signer.key))
-        return try code(.offerLayer(content.layerID), [content.record, voucher.encoded(), encoded])
+        let attestation = try #require(
+            LayerAttestation(file: content, index: SHA256.hash(encoded)).signed(by: signer.certificate, key: signer.key)
+        )
+        return try code(.offerLayer(content.layerID), [content.record, attestation.encoded(), encoded])
     }
 
     private func mount(_ files: [FileList.File], archives: [FileList.Archive] = []) throws -> GateProtocol.ImageInfo {
         let manifest = try FileList(files: files, archives: archives).canonicalManifest()
-        let answer = try ask(.openOrdinary(manifest: SHA256.hash(manifest), mount: true), [manifest, []])
+        let answer = try ask(.openOCIImage(manifest: SHA256.hash(manifest), mount: true), [manifest, []])
         guard case .image(let info) = answer else { throw FixtureError("not opened: \(answer)") }
         return info
     }
@@ -168,7 +169,7 @@ final class ModelTests {
         let archive = FileList.Archive(path: nil, size: 1, digest: id, compression: .none, diffID: id)
         for manifest in [image, try FileList(files: [], archives: [archive]).canonicalManifest()] {
             #expect(
-                try code(.openOrdinary(manifest: SHA256.hash(manifest), mount: true), [manifest, config]) == EINVAL)
+                try code(.openOCIImage(manifest: SHA256.hash(manifest), mount: true), [manifest, config]) == EINVAL)
         }
         let chained = try index(native.blob).chainedFile()
         let text = String(decoding: native.manifest, as: UTF8.self)
@@ -204,12 +205,12 @@ final class ModelTests {
         } else {
             for number in [1, 0] { try client.fill(.init(blob: blob, chunk: UInt32(number)), chunk(number, of: bytes)) }
         }
-        #expect(try Wait.until(.seconds(30)) { try mount(files).blobs[0].graduated })
+        #expect(try Wait.until(.seconds(30)) { try mount(files).blobs[0].fullyCached })
         try expectFiles(files, in: info)
         #expect(try client.counters()[.falseVouchers] == 0)
     }
 
-    @Test func aFalseIndexNeverCompletesAndIsExposedByAFullDownload() throws {
+    @Test func anInvalidIndexNeverCompletesAndIsExposedByAFullDownload() throws {
         let (bytes, other) = (random.bytes(Self.chunk + 9), random.bytes(Self.chunk + 9))
         let weights = file("weights", bytes)
         #expect(try offer(try ChunkIndex(file: weights.content, states: [try index(other)[0].digest])) == 0)

@@ -36,17 +36,17 @@ struct PowerCutTests {
         for round in 0..<4 {
             let state = disk.path + "/state-\(round)"
             let last = round == 0 ? nil : Int.random(in: 1...max(1, commands), using: &random)
-            let graduated = try fill(samples, state, on: disk, cutAfter: last, using: &random)
+            let fullyCached = try fill(samples, state, on: disk, cutAfter: last, using: &random)
             let cut = try #require(disk.cut)
             if round == 0 {
                 commands = cut.commands
-                #expect(graduated == samples.count)
+                #expect(fullyCached == samples.count)
             }
             print(
-                "\(kind), power cut after \(cut.commands) of about \(commands) writes: \(graduated) images complete,",
+                "\(kind), power cut after \(cut.commands) of about \(commands) writes: \(fullyCached) images complete,",
                 "\(cut.keptSectors) of \(cut.unflushedSectors) unflushed sectors kept")
             try disk.remount()
-            try check(samples, state, complete: graduated)
+            try check(samples, state, complete: fullyCached)
         }
     }
 
@@ -127,15 +127,15 @@ struct PowerCutTests {
             // Some more, for a gate that goes on as if nothing were.
             if disk.cut != nil { left = min(left, 8) }
         }
-        func graduated() throws -> Int { Int(try client.counters()[.graduations] ?? 0) }
-        let ended = try Wait.until(.seconds(20)) { try disk.cut != nil || graduated() == samples.count }
+        func fullyCached() throws -> Int { Int(try client.counters()[.graduations] ?? 0) }
+        let ended = try Wait.until(.seconds(20)) { try disk.cut != nil || fullyCached() == samples.count }
         #expect(ended, "neither cut nor complete")
         try disk.cutPower()
         // The disk notices the cut at its next write, and nothing may be dirty.
         try? Directory.replaceFile(state + "/lost", [1])
         // The status is that of the lost disk, so it does not matter.
         _ = try Command("sync", ["--file-system", disk.path]).run()
-        return try graduated()
+        return try fullyCached()
     }
 
     /// A new gate on what the medium holds: what its maps call resident is right, and the rest can be had.

@@ -77,10 +77,10 @@ import Testing
         await client.shutDown()
     }
 
-    @Test func aLargeIndexKeepsVouchersMetadataAndPlacesApart() async throws {
+    @Test func aLargeIndexKeepsAttestationsMetadataAndPlacesApart() async throws {
         var writer: PackWriter = PackWriter()
         var packs: [PackWriter.Pack] = []
-        let sizes: [LazyIndex.Kind: Int] = [.voucher: 100, .headers: 1000, .chunks: 200, .places: 7 << 20]
+        let sizes: [LazyIndex.Kind: Int] = [.attestation: 100, .headers: 1000, .chunks: 200, .checkpoints: 7 << 20]
         for layer in UInt8(0)..<3 {
             for (number, kind) in LazyIndex.Kind.allCases.enumerated() {
                 let bytes: [UInt8] = [UInt8](repeating: layer * 4 + UInt8(number), count: sizes[kind] ?? 0)
@@ -104,8 +104,8 @@ import Testing
             #expect(try await reader.read(part, limit: 7 << 20).count == Int(part.size))
         }
         #expect(reads.withLock { $0 } == 4)
-        let places: Descriptor = try #require(index.layers.values.first?.places)
-        await #expect(throws: RegistryError.self) { try await reader.read(places, limit: 1 << 20) }
+        let checkpoints: Descriptor = try #require(index.layers.values.first?.checkpoints)
+        await #expect(throws: RegistryError.self) { try await reader.read(checkpoints, limit: 1 << 20) }
     }
 
     @Test func aPackWhoseTableDoesNotFitIsIgnored() {

@@ -27,7 +27,7 @@ struct LayerFramingTests {
     }
 
     private func decoded(_ bytes: [UInt8], as type: MediaTypes.LayerCompression, piece: Int) throws -> [UInt8] {
-        let decoder: LayerDecoder = try LayerDecoder(type, notingPlaces: .every(4096))
+        let decoder: LayerDecoder = try LayerDecoder(type, notingCheckpoints: .every(4096))
         var output: [UInt8] = []
         for start in stride(from: 0, to: bytes.count, by: piece) {
             decoder.add(Array(bytes[start...].prefix(piece)))
@@ -55,15 +55,15 @@ struct LayerFramingTests {
     }
 
     @Test func aLongLayerWithoutPlacesIsPulledInFull() {
-        func layer(size: UInt64) -> OCISpec.OrdinaryImage.Layer {
+        func layer(size: UInt64) -> OCISpec.OCIImage.Layer {
             let digest: Digest = SHA256.hash(archive)
             let descriptor: Descriptor = Descriptor(mediaType: MediaTypes.dockerLayerTar, digest: digest, size: size)
-            return OCISpec.OrdinaryImage.Layer(descriptor: descriptor, compression: .none, archive: digest)
+            return OCISpec.OCIImage.Layer(descriptor: descriptor, compression: .none, diffID: digest)
         }
-        #expect(layer(size: 256 << 20).mayBeLazy(hasData: true, hasPlaces: false))
-        #expect(!layer(size: 257 << 20).mayBeLazy(hasData: true, hasPlaces: false))
-        #expect(layer(size: 257 << 20).mayBeLazy(hasData: true, hasPlaces: true))
-        #expect(layer(size: 257 << 20).mayBeLazy(hasData: false, hasPlaces: false))
+        #expect(layer(size: 256 << 20).mayBeLazy(hasData: true, hasCheckpoints: false))
+        #expect(!layer(size: 257 << 20).mayBeLazy(hasData: true, hasCheckpoints: false))
+        #expect(layer(size: 257 << 20).mayBeLazy(hasData: true, hasCheckpoints: true))
+        #expect(layer(size: 257 << 20).mayBeLazy(hasData: false, hasCheckpoints: false))
     }
 
     @Test func aDamagedMemberIsStillAnError() throws {

@@ -23,7 +23,7 @@ struct MountCheckTests {
         }
         let config: String = #"{"rootfs":{"diff_ids":[\#(digests.map { "\"\($0)\"" }.joined(separator: ","))]}}"#
         let check: MountCheck = MountCheck(
-            try OCISpec.OrdinaryImage(
+            try OCISpec.OCIImage(
                 manifest: Manifest(config: descriptors[0], layers: descriptors), config: Array(config.utf8)))
         var added: Set<Digest> = []
         do {

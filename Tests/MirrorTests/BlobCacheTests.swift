@@ -105,7 +105,7 @@ import Testing
     }
 
     @Test("in which repositories a blob is known to be is kept with it, in a file of bounded size")
-    func places() throws {
+    func repositories() throws {
         let rig = try Rig()
         let names = ["registry.example:5000/app", "registry.example/base"]
         let digest = SHA256.hash(Self.bytes(1))

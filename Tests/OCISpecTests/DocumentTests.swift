@@ -134,9 +134,9 @@ private func decode<T: Decodable>(_: T.Type, _ json: String) throws -> T {
         #expect(empty.blobs.isEmpty)
     }
 
-    @Test func anOrdinaryImageIsToldHowToBuildOne() throws {
-        let ordinary = try manifest { $0.layers[0].mediaType = MediaTypes.ociLayerGzip }
-        for manifest in [ordinary, try manifest { $0.layers = [] }] {
+    @Test func anOCIImageIsToldHowToBuildOne() throws {
+        let oci = try manifest { $0.layers[0].mediaType = MediaTypes.ociLayerGzip }
+        for manifest in [oci, try manifest { $0.layers = [] }] {
             #expect { try self.image(manifest) } throws: { error in
                 let text = "\(error)"
                 return (error as? OCISpecError)?.code == .notChunkdImage && text.hasPrefix("not a native image: ")

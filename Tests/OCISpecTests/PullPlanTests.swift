@@ -28,8 +28,8 @@ struct PullPlanTests {
             ("cannot wait", { ($0.missingLayers, $0.mayWait) = (1, false) }),
         ]
         for (word, change) in cases {
-            let ordinary: PullPlan = plan(change)
-            #expect(ordinary.method == .containerd && ordinary.reason.contains(word), "\(ordinary)")
+            let normal: PullPlan = plan(change)
+            #expect(normal.method == .containerd && normal.reason.contains(word), "\(normal)")
             let native: PullPlan = plan { facts in
                 change(&facts)
                 facts.isNative = true

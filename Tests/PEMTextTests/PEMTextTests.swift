@@ -34,7 +34,7 @@ import Testing
 
     @Test func aCertificateInACommentStaysThere() {
         let comment = "# " + Self.block.replacing("\n", with: "\n# ")
-        #expect(VoucherAuthorities(pem: Array(comment.utf8)).count == 0)
+        #expect(AttestationAuthorities(pem: Array(comment.utf8)).count == 0)
     }
 
     @Test(arguments: [
@@ -45,7 +45,7 @@ import Testing
     func aMistypedLineDistrustsEveryKey(slip: String) {
         for text in [Self.block + slip, Self.block.dropLast() + slip, slip + "\n" + Self.block] {
             #expect(DistrustedKeys(pem: Array(text.utf8)).keys == nil, "\(text)")
-            let authorities = VoucherAuthorities(pem: Array(text.utf8))
+            let authorities = AttestationAuthorities(pem: Array(text.utf8))
             #expect(authorities.count == 0 && authorities.problem?.hasPrefix("the line \"") == true)
         }
     }
@@ -56,7 +56,7 @@ import Testing
             Self.utf16(Self.block) + Array("\(Self.line)\r\n".utf8), Array(Self.block.utf8) + Self.utf16(Self.line),
         ]
         for file in files {
-            #expect(DistrustedKeys(pem: file).keys == [Self.key] && VoucherAuthorities(pem: file).problem == nil)
+            #expect(DistrustedKeys(pem: file).keys == [Self.key] && AttestationAuthorities(pem: file).problem == nil)
         }
     }
 
@@ -69,6 +69,7 @@ import Testing
             \(Self.block.replacing("AAAA", with: "12" + String(repeating: "A", count: 62)))
             """
         #expect(
-            DistrustedKeys(pem: Array(text.utf8)).keys == [] && VoucherAuthorities(pem: Array(text.utf8)).count == 1)
+            DistrustedKeys(pem: Array(text.utf8)).keys == [] && AttestationAuthorities(pem: Array(text.utf8)).count == 1
+        )
     }
 }

@@ -100,7 +100,7 @@ extension CredentialStore {
 
 /// A registry whose password changes, and the places in which this node may have it.
 @Suite("Passwords that change", .timeLimit(.minutes(2))) struct LoginTests {
-    enum Place: String, CaseIterable, Sendable {
+    enum Location: String, CaseIterable, Sendable {
         case passwordFile, directory, authFile, dockerConfig, helper
     }
 
@@ -115,7 +115,7 @@ extension CredentialStore {
 
     private func setServer(_ password: String) throws { try directory.write("server", password) }
 
-    private func setNode(_ place: Place, _ password: String) throws {
+    private func setNode(_ place: Location, _ password: String) throws {
         let entry = #"{"username":"u","password":"\#(password)"}"#
         switch place {
         case .passwordFile: try directory.write("password", password + "\n")
@@ -130,7 +130,7 @@ extension CredentialStore {
         }
     }
 
-    private func client(_ place: Place? = nil, mirrors: [String] = []) throws -> RegistryClient {
+    private func client(_ place: Location? = nil, mirrors: [String] = []) throws -> RegistryClient {
         if place == .helper {
             try directory.write(
                 "docker-credential-chunkdtest",
@@ -158,8 +158,8 @@ extension CredentialStore {
 
     @Test(
         "a new password is taken over without a restart, and a refused one is not shown again",
-        arguments: Place.allCases)
-    func change(place: Place) async throws {
+        arguments: Location.allCases)
+    func change(place: Location) async throws {
         try setNode(place, "one")
         let client = try client(place)
         if place == .helper {

@@ -81,7 +81,7 @@ struct AgentClientTests {
     func outcomes() async throws {
         #expect(try await pull([result("mounted")]) == .mounted)
         #expect(requests.withLock { $0.count == 1 && $0[0].hasPrefix("POST /v1/container-pulls ") })
-        #expect(try await pull([result("leftToContainerd")]) == .ordinary)
+        #expect(try await pull([result("leftToContainerd")]) == .oci)
         #expect(try await pull([result("undecided")]).undecided != nil)
         for outcome in ["failed", "nodeUnavailable"] { #expect(try await pull([result(outcome)]).unavailable != nil) }
         for (outcome, words) in [("registryFailing", "5xx"), ("registrySilent", "responding"), ("registryBusy", "429")]
@@ -173,7 +173,7 @@ struct AgentClientTests {
         #expect(try await pull([404, 522, 429, 404, 522, 200].map(status)) == .mounted)
         let last = try #require(requests.withLock { $0.last })
         #expect(last.hasPrefix("POST /v1/container-images ") && last.contains("\"repeats\":true"))
-        #expect(try await pull([404, 422].map(status)) == .ordinary)
+        #expect(try await pull([404, 422].map(status)) == .oci)
         for code in [404, 502] { #expect(try await pull([404, code].map(status)).undecided != nil) }
         for (code, words) in [
             (503, "now"), (504, "now"), (507, "now"), (520, "5xx"), (521, "responding"), (529, "429"),

@@ -55,7 +55,7 @@ import Testing
     @Test("no container is created on a stranded image, and existing ones keep their mounts")
     func stranded() async throws {
         let rig = try Rig()
-        let top = try await rig.pull(rig.addOrdinary(1, layers: [2, 3]).labels)
+        let top = try await rig.pull(rig.addOCIImage(1, layers: [2, 3]).labels)
         let mounts = try await rig.service.prepare("old", parent: top, labels: [:])
         rig.host.state.withLock { $0.stranded = [rig.digest(1)] }
         let error = await #expect(throws: SnapshotError.self) {

@@ -39,7 +39,7 @@ struct LedgerAuditTests {
         try await boot(ledger: backup, gate: backup) { rig in
             _ = try await rig.service.prepare("extract", parent: "", labels: [:])
             try await rig.service.commit("extract", as: "layer-\(seed)", parent: "", labels: [:])
-            for parent in ["layer-\(seed)", try await rig.pull(rig.addOrdinary(seed, layers: [seed]).labels)] {
+            for parent in ["layer-\(seed)", try await rig.pull(rig.addOCIImage(seed, layers: [seed]).labels)] {
                 _ = try await rig.service.prepare("on-\(parent)", parent: parent, labels: [:])
             }
             try await LedgerAudit(rig.service).sealRest()
@@ -92,7 +92,7 @@ struct LedgerAuditTests {
     @Test("the inventory names the layers whose data is lost, and fetches none")
     func incompleteLayers() async throws {
         let rig = try Rig()
-        let image = rig.addOrdinary(1, layers: [1, 2])
+        let image = rig.addOCIImage(1, layers: [1, 2])
         let top: String = try await rig.pull(image.labels)
         rig.host.state.withLock { $0.lost = [image.chains[1]] }
         let entries: [InventoryEntry] = try await LedgerAudit(rig.service).inventory(checksData: true)

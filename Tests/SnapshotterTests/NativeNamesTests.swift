@@ -71,7 +71,7 @@ struct NativeNamesTests {
     @Test("a wrong name from an earlier release is reported and serves only existing containers, until it is removed")
     func upgrade() async throws {
         let rig = try Rig()
-        let (wrong, base) = (rig.addImage(10, listed: [50, 12, 13]), rig.addOrdinary(1, layers: [50]))
+        let (wrong, base) = (rig.addImage(10, listed: [50, 12, 13]), rig.addOCIImage(1, layers: [50]))
         let name = "\(base.chains[0])"
         for image in [wrong, rig.addImage(20)] { try await record(image, in: rig) }
         _ = try await rig.ledger.add(SnapshotRecord(name: "old", parent: name, kind: .active, created: 1, labels: [:]))

@@ -22,7 +22,7 @@ final class ScriptedHost: SnapshotHost {
         var images: Set<Digest> = []
         /// The chain IDs that follow from each of them.
         var chains: [Digest: [Digest]] = [:]
-        /// Manifests of ordinary images that can be read lazily.
+        /// Manifests of OCI images that can be read lazily.
         var indexed: Set<Digest> = []
         /// The layers that have file systems, and the chain IDs of which the node has lost the data.
         var added: [UInt64: GateProtocol.SnapshotLayer] = [:]
@@ -205,8 +205,8 @@ struct Rig {
         )
     }
 
-    /// Records an ordinary image with these layers that has an index; the labels of its layers, and their chain IDs.
-    func addOrdinary(_ seed: UInt8, layers: [UInt8]) -> (labels: [[String: String]], chains: [Digest]) {
+    /// Records an OCI image with these layers that has an index; the labels of its layers, and their chain IDs.
+    func addOCIImage(_ seed: UInt8, layers: [UInt8]) -> (labels: [[String: String]], chains: [Digest]) {
         let manifest = digest(seed)
         host.state.withLock { _ = $0.indexed.insert(manifest) }
         let chains = ChainID.all(of: layers.map(digest))

@@ -11,7 +11,7 @@ struct SkeletonMountTests {
 
     init() async throws {
         rig = try Rig()
-        top = try await rig.pull(rig.addOrdinary(1, layers: [10, 11]).labels)
+        top = try await rig.pull(rig.addOCIImage(1, layers: [10, 11]).labels)
     }
 
     private func options(_ key: String, labels: [String: String] = [:]) async throws -> [String] {

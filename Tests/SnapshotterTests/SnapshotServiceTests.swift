@@ -7,7 +7,7 @@ import TestSupport
 import Testing
 
 @Suite("Snapshots of ordinary images")
-struct OrdinarySnapshotTests {
+struct OCISnapshotTests {
     @Test("layers stack as overlayfs has them, nearest first, and a container writes into its own directory")
     func layers() async throws {
         let rig = try Rig()
@@ -131,13 +131,13 @@ struct OrdinarySnapshotTests {
 }
 
 @Suite("Snapshots of ordinary images with an index")
-struct OrdinaryImageSnapshotTests {
+struct OCIImageSnapshotTests {
     @Test("images share their lower layers, and a container sees those of its own image alone")
     func shared() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10, 11, 12])
-        let base = rig.addOrdinary(2, layers: [10, 11])
-        let other = rig.addOrdinary(3, layers: [10, 11, 13])
+        let app = rig.addOCIImage(1, layers: [10, 11, 12])
+        let base = rig.addOCIImage(2, layers: [10, 11])
+        let other = rig.addOCIImage(3, layers: [10, 11, 13])
         #expect(try await rig.pull(app.labels) == "\(app.chains[2])")
         #expect(try await rig.pull(base.labels) == "\(app.chains[1])")
         #expect(try await rig.pull(other.labels) == "\(other.chains[2])")
@@ -159,7 +159,7 @@ struct OrdinaryImageSnapshotTests {
     @Test("a directory that cannot be removed keeps neither other directories nor layers")
     func busyDirectory() async throws {
         let rig = try Rig()
-        try await rig.service.remove(try await rig.pull(rig.addOrdinary(1, layers: [10]).labels))
+        try await rig.service.remove(try await rig.pull(rig.addOCIImage(1, layers: [10]).labels))
         rig.host.state.withLock { state in
             state.made = [98: .none, 99: .none]
             state.busy = [98]
@@ -174,7 +174,7 @@ struct OrdinaryImageSnapshotTests {
     @Test("a layer goes with its snapshot, and a cleanup waits for the space without reading the other snapshots")
     func release() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10, 11, 12])
+        let app = rig.addOCIImage(1, layers: [10, 11, 12])
         _ = try await rig.pull(app.labels)
         try await rig.service.cleanup()
         for (left, chain) in app.chains.enumerated().reversed() {
@@ -188,10 +188,10 @@ struct OrdinaryImageSnapshotTests {
     @Test("layers stack on a base that containerd has unpacked, also in a user namespace")
     func unpackedBase() async throws {
         let rig = try Rig(idMapsSkipSubmounts: true)
-        let base = rig.addOrdinary(1, layers: [10])
+        let base = rig.addOCIImage(1, layers: [10])
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
         try await rig.service.commit("x", as: "\(base.chains[0])", parent: "", labels: base.labels[0])
-        let app = rig.addOrdinary(2, layers: [10, 11, 12])
+        let app = rig.addOCIImage(2, layers: [10, 11, 12])
         let top = try await rig.pull(app.labels)
         #expect(top == "\(app.chains[2])")
         let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
@@ -205,7 +205,7 @@ struct OrdinaryImageSnapshotTests {
     @Test("containerd unpacks a layer whose file system cannot be made, and no snapshot is left of it")
     func unmountable() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10])
+        let app = rig.addOCIImage(1, layers: [10])
         rig.host.state.withLock { $0.addFailure = SnapshotError(.unavailable, "too deep") }
         #expect(try await rig.pull(app.labels) == "prepared")
         await #expect(throws: SnapshotError.self) { try await rig.service.stat("\(app.chains[0])") }
@@ -215,14 +215,14 @@ struct OrdinaryImageSnapshotTests {
     func aboveNative() async throws {
         let rig = try Rig()
         let top = try await rig.pull(rig.addImage(20).labels)
-        _ = try await rig.service.prepare("x", parent: top, labels: rig.addOrdinary(1, layers: [10, 11]).labels[1])
+        _ = try await rig.service.prepare("x", parent: top, labels: rig.addOCIImage(1, layers: [10, 11]).labels[1])
         #expect(rig.host.state.withLock { $0.added.isEmpty })
     }
 
     @Test("the layers of an earlier release get file systems, lowest first, without a download")
     func upgrade() async throws {
         let rig = try Rig()
-        _ = try await rig.pull(rig.addOrdinary(1, layers: [10, 11]).labels)
+        _ = try await rig.pull(rig.addOCIImage(1, layers: [10, 11]).labels)
         rig.host.state.withLock { ($0.added, $0.mounts) = ([:], []) }
         await rig.service.resume()
         let state = rig.host.state.withLock { $0 }
@@ -233,9 +233,9 @@ struct OrdinaryImageSnapshotTests {
     @Test("a lost base is fetched through the container's own image, not the one that it came with")
     func lostLayer() async throws {
         let rig = try Rig()
-        let old = rig.addOrdinary(1, layers: [10, 11])
+        let old = rig.addOCIImage(1, layers: [10, 11])
         _ = try await rig.pull(old.labels)
-        let top = try await rig.pull(rig.addOrdinary(2, layers: [10, 12]).labels)
+        let top = try await rig.pull(rig.addOCIImage(2, layers: [10, 12]).labels)
         rig.host.state.withLock { ($0.added[1], $0.lost, $0.isUndecided) = (nil, [old.chains[0]], true) }
         let error = await #expect(throws: SnapshotError.self) {
             try await rig.service.view("c", parent: top, labels: [:])
@@ -250,7 +250,7 @@ struct OrdinaryImageSnapshotTests {
     @Test("an image that containerd has begun to unpack is not requested again for each layer")
     func leftOnce() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10, 11])
+        let app = rig.addOCIImage(1, layers: [10, 11])
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
         try await rig.service.commit("x", as: "X", parent: "", labels: app.labels[0])
         #expect(try await rig.service.prepare("y", parent: "X", labels: app.labels[1]).first?.type == "overlay")
@@ -262,7 +262,7 @@ struct OrdinaryImageSnapshotTests {
         let rig = try Rig()
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
         try await rig.service.commit("x", as: "X", parent: "", labels: [:])
-        let app = rig.addOrdinary(1, layers: [10, 11])
+        let app = rig.addOCIImage(1, layers: [10, 11])
         rig.host.state.withLock { $0.takeFailure = SnapshotError(.unavailable, "the registry answers 503") }
         #expect(try await rig.service.prepare("y", parent: "X", labels: app.labels[1]).first?.type == "overlay")
     }
@@ -270,9 +270,9 @@ struct OrdinaryImageSnapshotTests {
     @Test("layers of an image without an index are unpacked on top of an image with one")
     func mixed() async throws {
         let rig = try Rig()
-        let app = rig.addOrdinary(1, layers: [10, 11])
+        let app = rig.addOCIImage(1, layers: [10, 11])
         let top = try await rig.pull(app.labels)
-        let other = rig.addOrdinary(2, layers: [10, 11, 12])
+        let other = rig.addOCIImage(2, layers: [10, 11, 12])
         rig.host.state.withLock { _ = $0.indexed.remove(rig.digest(2)) }
         let mounts = try await rig.service.prepare("z", parent: top, labels: other.labels[2])
         #expect(mounts.first?.options.last == "lowerdir=/l/2:/l/1")

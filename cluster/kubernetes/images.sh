@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154  # state and programs are lib.sh's
-# Ordinary images, built from this machine's Debian packages and pushed to the test cluster's registries.
+# OCI images, built from this machine's Debian packages and pushed to the test cluster's registries.
 
 # base_layer DIRECTORY NAME: BusyBox. Images share the layer only if they have the same NAME.
 base_layer() {

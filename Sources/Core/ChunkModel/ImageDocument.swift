@@ -1,4 +1,4 @@
-/// Reads the few digests of an ordinary image's documents that chunkgate needs, without a JSON library (RFC 8259).
+/// Reads the few digests of an OCI image's documents that chunkgate needs, without a JSON library (RFC 8259).
 ///
 /// chunkgate has hashed the documents, so their text is what their digest stands for. A document in which one of these
 /// members occurs twice is refused, since two readers could take different ones.

@@ -9,7 +9,7 @@ package enum Limits {
     /// Maximum number of blobs (EROFS devices) per container image: one for each distinct layer with file data. Docker
     /// builds no more layers, and their descriptors fit one SCM_RIGHTS message, which has at most 253.
     package static let maxBlobsPerImage = 127
-    /// Maximum number of layers of an ordinary image, with or without file data. overlayfs stacks no more.
+    /// Maximum number of layers of an OCI image, with or without file data. overlayfs stacks no more.
     package static let maxLayersPerImage: Int = 500
     /// Maximum number of layers of a model. Each may be a blob, so no mount has more devices: a quarter of the blobs
     /// that the gate can hold.

@@ -110,11 +110,11 @@ package struct BlobLayout: Sendable {
         case raw
         /// The end of each chunk's frame in the stored blob.
         case frames([UInt64])
-        /// An archive that can be entered at some places only.
+        /// An archive that can be entered at some checkpoints only.
         case archive([Group])
     }
 
-    /// Chunks of an archive that are read from the same place.
+    /// Chunks of an archive that are read from the same checkpoint.
     package struct Group: Equatable, Sendable {
         package let chunks: Range<Int>
         /// The bytes of the stored archive that hold them.
@@ -204,7 +204,7 @@ package struct BlobLayout: Sendable {
         }
     }
 
-    /// Whether chunks come in groups, since the blob can be entered at some places only.
+    /// Whether chunks come in groups, since the blob can be entered at some checkpoints only.
     var hasGroups: Bool { if case .archive = form { true } else { false } }
 
     /// Whether the stored blob is read as a whole for any of its chunks.

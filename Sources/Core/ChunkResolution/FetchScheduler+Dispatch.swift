@@ -15,7 +15,7 @@ extension FetchScheduler {
             for lane in lanes where !held.contains(lane) {
                 while let key = lane == .peer ? nextFromPeers(rank) : head(of: rank, lane) {
                     guard start(key, rank, now) else {
-                        // No lower rank may take the place for which this chunk waits.
+                        // No lower rank may take the slot for which this chunk waits.
                         held.insert(lane)
                         break
                     }
@@ -73,16 +73,16 @@ extension FetchScheduler {
         return nil
     }
 
-    /// The first chunk whose peer has a place. The chunks before it are parked.
+    /// The first chunk whose peer has a slot. The chunks before it are parked.
     private mutating func nextFromPeers(_ rank: FetchRank) -> ChunkKey? {
         for name in parked[rank.rawValue].keys.sorted() {
             guard let (key, source) = head(of: rank, parkedFor: name) else { continue }
-            if freePlaces(for: rank, atPeer: source) > 0 { return key }
+            if freeSlots(for: rank, atPeer: source) > 0 { return key }
         }
         var full: FetchSource?
         while let key = head(of: rank, .peer) {
             guard let state: State = states[key], let source: FetchSource = state.sources.first,
-                let name: NodeName = source.peer, source == full || freePlaces(for: rank, atPeer: source) <= 0
+                let name: NodeName = source.peer, source == full || freeSlots(for: rank, atPeer: source) <= 0
             else { return key }
             full = source
             queues[rank.rawValue][.peer]?.removeFirst()
@@ -111,11 +111,11 @@ extension FetchScheduler {
             return true
         }
         switch source {
-        case .local(let place):
+        case .local(let location):
             guard copiesInFlight < limits.copies else { return false }
             copiesInFlight += 1
             states[key]?.phase = .copying
-            out.append(.copy(to: key, from: place))
+            out.append(.copy(to: key, from: location))
             return true
         case .peer:
             return startRange(key, state, source, now)
@@ -145,13 +145,13 @@ extension FetchScheduler {
         }
         let lane = SourceLane(source)
         let link: LinkEstimate = estimate(of: source, for: key.blob)
-        let places: Int = freePlaces(for: state.rank, at: source, link)
-        guard places > 0 || state.rank == .demand && makePlace(in: lane) else { return false }
+        let slots: Int = freeSlots(for: state.rank, at: source, link)
+        guard slots > 0 || state.rank == .demand && makeSlot(in: lane) else { return false }
         if let opens = heldUntil(state.rank, lane, now) {
             rateOpensAt = min(opens, rateOpensAt ?? opens)
             return false
         }
-        let run = key.chunk..<key.chunk + run(from: key, state, source, layout, link, places: max(1, places))
+        let run = key.chunk..<key.chunk + run(from: key, state, source, layout, link, slots: max(1, slots))
         let chunks = source.peer == nil ? layout.comingAlong(with: run) : run
         routes[key.blob, default: BlobRoute()].noteRequest(to: source, now: now)
         if source.isParent { sharedUntil = now + Self.sharedTime }
@@ -254,10 +254,10 @@ extension FetchScheduler {
 
     /// The number of chunks from `key` on that are queued for the same source and fit one range. The first never waits
     /// for the others: they travel along only if they are wanted already. A short queue is split among the free
-    /// `places`, since a source may limit the rate of each connection.
+    /// `slots`, since a source may limit the rate of each connection.
     private func run(
         from key: ChunkKey, _ state: State, _ source: FetchSource, _ layout: BlobLayout, _ link: LinkEstimate,
-        places: Int
+        slots: Int
     ) -> Int {
         if state.bypassCaches || state.repair { return 1 }
         let isPeer = source.peer != nil
@@ -266,7 +266,7 @@ extension FetchScheduler {
             rates.longestRequestBytes(DownloadRates.Kind(rank: state.rank, isRegistry: !isPeer)) ?? .max)
         let queued: Int = queues[state.rank.rawValue][SourceLane(source)]?.count ?? 0
         let waiting: Int = source.peer.flatMap { parked[state.rank.rawValue][$0]?.count } ?? 0
-        let share: Int = (queued + waiting + places - 1) / places
+        let share: Int = (queued + waiting + slots - 1) / slots
         // A parent answers with the chunks that it has so far, and splits its own download.
         let isSplit: Bool = !source.isParent
         // Other nodes wait for a shared segment. Over more connections, each would be slower to send its first chunk.

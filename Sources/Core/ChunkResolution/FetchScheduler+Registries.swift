@@ -104,9 +104,9 @@ extension FetchScheduler {
         arm(.registryTurn, key, at: max(now, range.begun + limits.registryTurn))
     }
 
-    // MARK: - Places
+    // MARK: - Slots
 
-    /// Ends a range early. Its place is free at once.
+    /// Ends a range early. Its slot is free at once.
     mutating func cancel(_ id: UInt64) {
         guard ranges[id]?.isCancelled == false else { return }
         ranges[id]?.isCancelled = true
@@ -122,8 +122,8 @@ extension FetchScheduler {
 
     /// Ends a range whose readers have all been told that their time is over, so that a new one may start in this lane.
     /// False when there is none.
-    mutating func makePlace(in lane: SourceLane) -> Bool {
-        let isLaneFull = freePlaces(for: .demand, lane, estimate(of: lane)).lane <= 0
+    mutating func makeSlot(in lane: SourceLane) -> Bool {
+        let isLaneFull = freeSlots(for: .demand, lane, estimate(of: lane)).lane <= 0
         for id in ranges.keys.sorted() {
             guard let range = ranges[id], range.isLate, !range.isCancelled, range.rank == .demand,
                 isLaneFull ? range.lane == lane : range.lane.sharesServer(with: lane),

@@ -153,7 +153,7 @@ extension FetchScheduler {
 
     /// Copies a chunk from another one with the same bytes, which has arrived. The chunk's own requests are not needed
     /// any more.
-    private mutating func copy(_ key: ChunkKey, from place: ChunkKey) {
+    private mutating func copy(_ key: ChunkKey, from location: ChunkKey) {
         guard let state = states[key] else { return }
         if state.repair {
             // The chunk is on disk with wrong bytes, which its own sources have to overwrite.
@@ -171,7 +171,7 @@ extension FetchScheduler {
         }
         if let hedge = state.hedge { cancel(hedge.range) }
         states[key]?.hedge = nil
-        let sources = placed([.local(place), .registry], for: key)
+        let sources = placed([.local(location), .registry], for: key)
         states[key]?.sources = sources
         enqueue(key, atFront: false)
     }

@@ -188,7 +188,7 @@ package struct FetchScheduler {
         var isOfArchive = false
         /// The time when it last brought a chunk of an archive.
         var advanced = Duration.zero
-        /// Whether it is to end early. Its place is free then.
+        /// Whether it is to end early. Its slot is free then.
         var isCancelled = false
         /// Whether one of its readers was told that its time is over.
         var isLate = false
@@ -213,7 +213,7 @@ package struct FetchScheduler {
     var states: [ChunkKey: State] = [:]
     /// The queues of each rank. A lane without entries has none.
     var queues = [[SourceLane: Queue]](repeating: [:], count: FetchRank.allCases.count)
-    /// For each rank, the chunks that reached the head of the peers' queue while their own peer had no place. They
+    /// For each rank, the chunks that reached the head of the peers' queue while their own peer had no slot. They
     /// wait here, so that a slow peer holds up no other.
     var parked: [[NodeName: Queue]] = [[NodeName: Queue]](repeating: [:], count: FetchRank.allCases.count)
     var origins = OriginBook()

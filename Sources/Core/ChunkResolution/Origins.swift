@@ -1,6 +1,6 @@
 /// A repository that has a blob's chunks, named by numbers that the shell assigns.
 package struct Origin: Hashable, Sendable {
-    /// Registries are numbered from 0. Repositories of one registry share its places: see `FetchScheduler.freePlaces`.
+    /// Registries are numbered from 0. Repositories of one registry share its slots: see `FetchScheduler.freeSlots`.
     package let registry: Int
     package let repository: Int
 

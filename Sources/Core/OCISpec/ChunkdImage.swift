@@ -32,10 +32,10 @@ package struct ChunkdImage: Hashable, Sendable {
         /// Digest of the seek table at the end of a zstd blob. With it, a part of the blob can be checked before the
         /// whole blob is there. Nil for a raw blob.
         package let seekTable: Digest?
-        /// The diff ID of the ordinary layer whose file data this is; nil for other data.
+        /// The diff ID of the OCI layer whose file data this is; nil for other data.
         package var layer: Digest?
 
-        /// The blob's name on nodes and among peers. An ordinary image has the same name for the same layer.
+        /// The blob's name on nodes and among peers. An OCI image has the same name for the same layer.
         package var name: Digest { layer ?? descriptor.digest }
 
         package init(
@@ -56,7 +56,7 @@ package struct ChunkdImage: Hashable, Sendable {
     /// Annotation on a zstd blob's descriptor: SHA-256 of its seek table, 64 hexadecimal digits. It has no `sha256:`
     /// prefix, since the token rule would take it for a layer.
     package static let seekTableAnnotation = "dev.chunkd.blob.seek-table"
-    /// Annotation that names an ordinary layer by its diff ID, 64 hexadecimal digits.
+    /// Annotation that names an OCI layer by its diff ID, 64 hexadecimal digits.
     package static let layerAnnotation = "dev.chunkd.layer"
     /// Limit of bytes of a raw device, as large as a chunk index can describe.
     package static let maxRawSize = UInt64(Limits.maxChunksPerBlob) * UInt64(Limits.maxChunkSize)

@@ -38,7 +38,7 @@ package enum MediaTypes {
         type.hasPrefix("application/vnd.oci.image.layer.") || type.hasPrefix("application/vnd.docker.image.rootfs.")
     }
 
-    /// The compression of an ordinary layer's tar stream.
+    /// The compression of an OCI layer's tar stream.
     package enum LayerCompression: String, Codable, Sendable {
         case none, gzip, zstd
 
@@ -58,7 +58,7 @@ package enum MediaTypes {
         }
     }
 
-    /// The compression of an ordinary layer's media type; nil when it is not a tar layer that chunkd can apply.
+    /// The compression of an OCI layer's media type; nil when it is not a tar layer that chunkd can apply.
     package static func layerCompression(_ type: String) -> LayerCompression? {
         switch type {
         case ociLayerTar, dockerLayerTar, ociLayerForeignPrefix, dockerLayerForeign: LayerCompression.none

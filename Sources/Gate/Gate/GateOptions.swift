@@ -27,7 +27,7 @@ struct GateOptions: Equatable, Sendable {
     var agentAwayDeadlineMilliseconds = 120_000
     /// Read-ahead of the mounts, in KiB (/sys/class/bdi/erofs-N/read_ahead_kb).
     var readAheadKiB = 512
-    /// Certificates (PEM) of the authorities whose indexers may vouch for layers of ordinary images. If the file is
+    /// Certificates (PEM) of the authorities whose indexers may attest layers of OCI images. If the file is
     /// missing, no index is believed.
     var indexers = "/etc/chunkd/indexers.pem"
     /// `text` or `json`. If nil, it depends on whether standard error is a terminal.

@@ -59,7 +59,7 @@ package final class AgentRuntime: Sendable {
     let cluster: ClusterNode?
     /// Nil when scrubbing is off.
     private let scrubber: Scrubber?
-    /// Nil unless ordinary images are mirrored.
+    /// Nil unless OCI images are mirrored.
     let mirror: MirrorEndpoint?
     /// Nil unless an indexer stores indexes in registries.
     private let indexRequests: IndexRequests?
@@ -131,8 +131,8 @@ package final class AgentRuntime: Sendable {
             ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
         self.indexRequests = indexRequests
         let exchange = cluster.map { cluster in
-            let kept: KeptLayers? = pod.containerdContent.map {
-                KeptLayers(
+            let kept: ContainerdBlobs? = pod.containerdContent.map {
+                ContainerdBlobs(
                     list: $0.list, directory: $0.blobs, cluster: cluster, policy: sharing, work: layerWork,
                     logger: logger)
             }
@@ -153,7 +153,7 @@ package final class AgentRuntime: Sendable {
             indexOffers = nil
         }
         let indexes: IndexSources = IndexSources(
-            parts, indexer: indexer, indexPlace: try? Reference(settings.indexer.repository),
+            parts, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository),
             onMissingIndex: { indexRequests?.ask($0) })
         mirror =
             settings.mirror.enabled

@@ -8,7 +8,7 @@ import PeerNetwork
 import Synchronization
 import Telemetry
 
-/// Tells the cluster's indexer of ordinary images that have no lazy index: docs/internals/formats/lazy.md, "The indexer".
+/// Tells the cluster's indexer of OCI images that have no lazy index: docs/internals/formats/lazy.md, "The indexer".
 /// Thread-safe.
 final class IndexRequests: Sendable {
     /// How long the indexer is not told of the same image again.

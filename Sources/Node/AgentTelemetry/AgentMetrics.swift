@@ -285,7 +285,7 @@ package final class AgentMetrics: Sendable {
 
     /// Counters of the gate for which it sends no event of its own.
     private static let gateEvents: [(GateProtocol.Counter, NodeEvent.Kind, String)] = [
-        (.graduations, .graduated, "blobs"), (.verifyFailures, .verifyFailed, "chunks on disk"),
+        (.graduations, .fullyCached, "blobs"), (.verifyFailures, .verifyFailed, "chunks on disk"),
         (.integrityGaps, .integrityGap, "images"), (.restarts, .gateRestarted, "chunkgate"),
         (.snapshotLeftovers, .other, "leftovers of removed snapshots"),
     ]
@@ -313,9 +313,9 @@ package final class AgentMetrics: Sendable {
     }
 }
 
-/// How a layer of an ordinary image came to the node.
+/// How a layer of an OCI image came to the node.
 package enum LayerResult: String, CaseIterable {
-    /// An indexer has vouched for it. Its data comes when it is read.
+    /// An indexer has attested it. Its data comes when it is read.
     case lazy
     /// It was fetched as a whole.
     case pulled
@@ -349,16 +349,18 @@ package enum IndexLookupResult: String, CaseIterable {
 }
 
 /// The outcome of a request for an image of containers.
-package enum ContainerImageResult: String, CaseIterable {
+package enum ContainerImageResult: String, CaseIterable, CustomStringConvertible {
     case mounted
-    /// The image is an ordinary one that containerd unpacks.
-    case ordinary
+    /// The image is an OCI one that containerd unpacks.
+    case oci = "ordinary"
     /// The image's layers are still being pulled. Counted every 20 s for each request that waits.
     case pulling
-    /// The registry does not let this node see what the image is. containerd goes on as with an ordinary one.
+    /// The registry does not let this node see what the image is. containerd goes on as with an OCI one.
     case undecided
     /// The registry could not answer just now. containerd is told to try again.
     case postponed
     /// The image is one of chunkd's and could not be mounted.
     case failed
+
+    package var description: String { rawValue }
 }

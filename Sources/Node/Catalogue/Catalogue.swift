@@ -217,7 +217,7 @@ package final class Catalogue: Sendable {
         }
     }
 
-    /// Forgets an image and its references. Also forgets the blobs that no other image names, and their places.
+    /// Forgets an image and its references. Also forgets the blobs that no other image names, and their locations.
     package func remove(_ manifest: Digest) async throws(CatalogueError) {
         try await write { database in
             try database.execute(sql: "DELETE FROM origin WHERE manifest = ?", arguments: [manifest.hex])
@@ -226,23 +226,23 @@ package final class Catalogue: Sendable {
         }
     }
 
-    // MARK: - Places
+    // MARK: - Locations
 
     /// Makes the chunks of a recorded blob findable by content. Writes in batches, so that no other writer waits long.
     /// Repeating the call is cheap.
-    package func addPlaces(of key: BlobKey, _ index: ChunkIndex) async throws(CatalogueError) {
-        let state: (id: Int64, hasPlaces: Bool)? = try await read { database in
+    package func addLocations(of key: BlobKey, _ index: ChunkIndex) async throws(CatalogueError) {
+        let state: (id: Int64, hasLocations: Bool)? = try await read { database in
             let row = try Row.fetchOne(
                 database, sql: "SELECT id, hasPlaces FROM blob WHERE digest = ? AND indexDigest = ?",
                 arguments: [key.blob.hex, key.index.hex])
             return row.map { ($0["id"], $0["hasPlaces"]) }
         }
-        guard let state, !state.hasPlaces else { return }
+        guard let state, !state.hasLocations else { return }
         var start = 0
         while start < index.count {
             let chunks = start..<min(start + Self.batch, index.count)
             try await write { database in
-                // The places of a blob that was removed meanwhile would stay for ever.
+                // The locations of a blob that was removed meanwhile would stay for ever.
                 guard try Self.id(of: key, database) == state.id else { return }
                 let statement = try database.cachedStatement(
                     sql: "INSERT OR IGNORE INTO place (content, blob, chunk) VALUES (?, ?, ?)")
@@ -257,8 +257,8 @@ package final class Catalogue: Sendable {
         }
     }
 
-    /// The places of each content, at most `limit` per content, in the order of `digests`.
-    package func places(of digests: [Digest], limit: Int = 8) async throws(CatalogueError) -> [[ChunkPlace]] {
+    /// The locations of each content, at most `limit` per content, in the order of `digests`.
+    package func locations(of digests: [Digest], limit: Int = 8) async throws(CatalogueError) -> [[ChunkLocation]] {
         try await read { database in
             let statement = try database.cachedStatement(
                 sql: """
@@ -270,7 +270,7 @@ package final class Catalogue: Sendable {
                     guard let blob = Digest(hex: row[0] as String), let index = Digest(hex: row[1] as String) else {
                         return nil
                     }
-                    return ChunkPlace(blob: BlobKey(blob: blob, index: index), chunk: row[2])
+                    return ChunkLocation(blob: BlobKey(blob: blob, index: index), chunk: row[2])
                 }
             }
         }

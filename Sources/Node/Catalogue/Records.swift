@@ -62,8 +62,8 @@ package struct CatalogueImage: Equatable, Sendable {
     package var repository: String { origins.first?.repository ?? "" }
 }
 
-/// Another place of a chunk's content. Only the gate's map says whether it is resident there.
-package struct ChunkPlace: Hashable, Sendable {
+/// Another location of a chunk's content. Only the gate's map says whether it is resident there.
+package struct ChunkLocation: Hashable, Sendable {
     package var blob: BlobKey
     package var chunk: Int
 }

@@ -31,7 +31,7 @@ enum Schema {
                 table.column("blob", .integer).notNull().indexed().references("blob")
                 table.primaryKey(["manifest", "position"])
             }
-            // Content → places. The first eight bytes of a digest are enough to name content. The gate hashes every
+            // Content → locations. The first eight bytes of a digest are enough to name content. The gate hashes every
             // copied chunk, so two contents with the same eight bytes cost only a fetch.
             try database.create(table: "place", options: .withoutRowID) { table in
                 table.column("content", .integer).notNull()
@@ -43,7 +43,7 @@ enum Schema {
         return migrator
     }
 
-    /// The tables that survive damage. Blobs and their places are restored from the images' stored files.
+    /// The tables that survive damage. Blobs and their locations are restored from the images' stored files.
     static let salvaged: [SalvagedTable] = ["image", "reference", "origin", "layerSource", "pull"].map {
         SalvagedTable($0)
     }

@@ -123,17 +123,23 @@ package struct BlobSummary: Codable, Equatable, Sendable {
     package var chunks: UInt64
     package var residentChunks: UInt64
     /// Whether the blob is complete, synced and unmarked, so that no chunkd process is on its read path.
-    package var graduated: Bool
+    package var fullyCached: Bool
 
     package init(
-        digest: Digest, rawBytes: UInt64, residentBytes: UInt64, chunks: UInt64, residentChunks: UInt64, graduated: Bool
+        digest: Digest, rawBytes: UInt64, residentBytes: UInt64, chunks: UInt64, residentChunks: UInt64,
+        fullyCached: Bool
     ) {
         self.digest = digest
         self.rawBytes = rawBytes
         self.residentBytes = residentBytes
         self.chunks = chunks
         self.residentChunks = residentChunks
-        self.graduated = graduated
+        self.fullyCached = fullyCached
+    }
+
+    enum CodingKeys: String, CodingKey {
+        case digest, rawBytes, residentBytes, chunks, residentChunks
+        case fullyCached = "graduated"
     }
 }
 

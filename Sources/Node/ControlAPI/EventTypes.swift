@@ -16,7 +16,7 @@ package struct NodeEvent: Codable, Equatable, Sendable {
         /// Only reported by 0.1.0 without chunksnap, which refused to unmount an image that containers use.
         case unmountRefused
         /// Blobs became complete. No process of ours is on their read path any more.
-        case graduated
+        case fullyCached = "graduated"
         /// A reader got EIO or ENOSPC.
         case readFailed
         /// A source did not give the requested bytes.

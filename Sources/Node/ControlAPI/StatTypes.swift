@@ -89,7 +89,7 @@ package struct IntegrityStat: Codable, Equatable, Sendable {
     package init() {}
 }
 
-/// Ordinary images pulled through the mirror since chunkd started. Bytes are those of whole blobs.
+/// OCI images pulled through the mirror since chunkd started. Bytes are those of whole blobs.
 package struct MirrorStat: Codable, Equatable, Sendable {
     package var bytesFromPeers: UInt64 = 0
     package var bytesFromRegistries: UInt64 = 0

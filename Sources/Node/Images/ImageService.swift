@@ -55,10 +55,10 @@ package struct ImageDependencies: Sendable {
     }
 
     /// A file of an opened model, for reading only; nil unless it is complete.
-    func storedFile(_ archive: Digest) async throws -> File? {
+    func storedFile(_ diffID: Digest) async throws -> File? {
         guard let connection = gate.current else { return nil }
         let blobs: [GateProtocol.BlobInfo] = try await gate.list().flatMap(\.blobs)
-        guard let blob = blobs.first(where: { $0.digest == archive && $0.residentCount == $0.chunkCount }) else {
+        guard let blob = blobs.first(where: { $0.digest == diffID && $0.residentCount == $0.chunkCount }) else {
             return nil
         }
         return try await gate.blobFile(blob.handle, on: connection)

@@ -29,7 +29,7 @@ package final class IndexerRuntime: Sendable {
 
     private let settings: AgentSettings
     private let mode: Mode
-    private let place: Reference?
+    private let repository: Reference?
     private let store: IdentityStore
     private let signer: @Sendable () throws -> IndexMaker.Signer
     private let metrics = AgentMetrics()
@@ -54,7 +54,7 @@ package final class IndexerRuntime: Sendable {
         store = IdentityStore(files: IdentityFiles(settings.cluster), trustDomain: domain)
         work = try WorkQueue("index", threads: max(2, Processors.usable))
         disk = try WorkQueue("disk", threads: 1)
-        place = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
+        repository = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
         let directory: String = settings.stateDirectory + "/agent"
         let signer = Self.signer(settings.indexer, logger: logger)
         self.signer = signer
@@ -162,7 +162,7 @@ package final class IndexerRuntime: Sendable {
         do {
             let made = try await maker.make(
                 image, platform: .current,
-                in: RegistryIndexStore(registry, place.map { .ofIndexer($0) } ?? .ofImage(image)),
+                in: RegistryIndexStore(registry, repository.map { .ofIndexer($0) } ?? .ofImage(image)),
                 annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: WallClock.seconds)]
             ) { _, _ in }
             metrics.indexes["made"].increment()

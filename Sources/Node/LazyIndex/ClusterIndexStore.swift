@@ -13,7 +13,7 @@ struct ClusterIndexStore: Sendable {
     struct Record: Codable, Sendable {
         var parts: LazyIndex.Layer
         let secret: LayerSecret
-        /// The SHA-256 of the voucher's certificate. Earlier releases did not record it.
+        /// The SHA-256 of the attestation's certificate. Earlier releases did not record it.
         var certificate: Digest?
     }
 
@@ -36,7 +36,7 @@ struct ClusterIndexStore: Sendable {
 
     /// The name of a layer's record. Each registry has its own, since a registry can claim to have any layer.
     static func name(of layer: IndexProtocol.Layer, registry: String) -> Digest {
-        let text: String = "layer \(registry) \(layer.digest) \(layer.size) \(layer.compression) \(layer.archive)"
+        let text: String = "layer \(registry) \(layer.digest) \(layer.size) \(layer.compression) \(layer.diffID)"
         return SHA256.hash(Array(text.utf8))
     }
 
@@ -50,33 +50,37 @@ struct ClusterIndexStore: Sendable {
 
     /// Signs the index of a layer and stores it.
     mutating func add(
-        _ parts: LayerParts, _ secret: LayerSecret, of archive: Digest, as name: Digest, signer: IndexMaker.Signer
+        _ parts: LayerParts, _ secret: LayerSecret, of diffID: Digest, as name: Digest, signer: IndexMaker.Signer
     ) throws {
-        let voucher: [UInt8] = try signer.sign(parts, of: archive).encoded()
+        let attestation: [UInt8] = try signer.sign(parts, of: diffID).encoded()
         // Four parts, the record and the image's links must fit together.
-        let size: UInt64 = [voucher, parts.headers, parts.chunks ?? [], parts.places ?? []]
+        let size: UInt64 = [attestation, parts.headers, parts.chunks ?? [], parts.checkpoints ?? []]
             .reduce(6 * IndexCache.overhead + UInt64(Self.maxFileSize)) { $0 + UInt64($1.count) }
         guard size <= cache.limit else { throw LazyIndexError.exceedsCache(size: size, limit: cache.limit) }
         let stored: LazyIndex.Layer = LazyIndex.Layer(
-            voucher: try write(voucher, LayerVoucher.mediaType),
+            attestation: try write(attestation, LayerAttestation.mediaType),
             headers: try write(parts.headers, LazyIndex.headersType),
             chunks: try parts.chunks.map { try write($0, MediaTypes.chunkIndex) },
-            places: try parts.places.map { try write($0, LayerPlaces.mediaType) })
+            checkpoints: try parts.checkpoints.map { try write($0, GzipCheckpoints.mediaType) })
         let record = Record(parts: stored, secret: secret, certificate: SHA256.hash(signer.certificate))
         try cache.write(try OCIJSON.encode(record), as: name)
     }
 
     /// Signs a record again that has another certificate, whose CA or key nodes may no longer trust. The statement comes
-    /// from the old voucher, so that damage on the disk is not signed. Nil if that voucher is damaged.
+    /// from the old attestation, so that damage on the disk is not signed. Nil if that attestation is damaged.
     private mutating func renewed(_ old: Record, as name: Digest, signer: IndexMaker.Signer) throws -> Record? {
         let certificate = SHA256.hash(signer.certificate)
         guard old.certificate != certificate else { return old }
-        guard let voucher = voucher(of: old.parts).flatMap({ LayerVoucher(decoding: $0) }) else { return nil }
-        guard let signed = voucher.signed(by: signer.certificate, key: signer.key) else {
+        guard let attestation = attestation(of: old.parts).flatMap({ LayerAttestation(decoding: $0) }) else {
+            return nil
+        }
+        guard let signed = attestation.signed(by: signer.certificate, key: signer.key) else {
             throw LazyIndexError.cannotSign
         }
         var record = old
-        (record.parts.voucher, record.certificate) = (try write(signed.encoded(), LayerVoucher.mediaType), certificate)
+        (record.parts.attestation, record.certificate) = (
+            try write(signed.encoded(), LayerAttestation.mediaType), certificate
+        )
         try cache.write(try OCIJSON.encode(record), as: name)
         return record
     }
@@ -99,13 +103,13 @@ struct ClusterIndexStore: Sendable {
     }
 
     /// Nil if it is missing or damaged.
-    mutating func voucher(of layer: LazyIndex.Layer) -> [UInt8]? {
-        cache.piece(of: layer.voucher.digest, at: 0, count: LayerVoucher.maxBytes)
+    mutating func attestation(of layer: LazyIndex.Layer) -> [UInt8]? {
+        cache.piece(of: layer.attestation.digest, at: 0, count: LayerAttestation.maxBytes)
     }
 
     /// Nil unless the part belongs to a layer that is linked to the image.
     mutating func piece(_ query: IndexProtocol.PartQuery) -> [UInt8]? {
-        for link in links(of: query.image) where link.layer.archive == query.archive {
+        for link in links(of: query.image) where link.layer.diffID == query.diffID {
             guard record(link.record)?.parts.parts.contains(where: { $0.digest == query.part }) == true else {
                 continue
             }

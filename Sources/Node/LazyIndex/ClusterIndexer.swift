@@ -308,7 +308,7 @@ package final class ClusterIndexer: Sendable {
         try state.withLock { state in
             defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
             if let (index, secret) = made {
-                try state.store.add(index, secret, of: upload.layer.archive, as: upload.record, signer: upload.signer)
+                try state.store.add(index, secret, of: upload.layer.diffID, as: upload.record, signer: upload.signer)
             }
             state.uploads[upload.layer.digest] = nil
             try link(upload.layer, record: upload.record, to: upload.offer, &state)

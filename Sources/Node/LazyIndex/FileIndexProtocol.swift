@@ -10,9 +10,9 @@ package enum FileIndexProtocol {
     static let lookupPath: String = prefix + "lookups"
     static let offerPath: String = prefix + "offers"
 
-    /// Limit of files in a lookup, and of its answer: a voucher and less than 2 KiB for each.
+    /// Limit of files in a lookup, and of its answer: an attestation and less than 2 KiB for each.
     static let maxLookupFiles: Int = 128
-    static let maxLookupAnswer: Int = maxLookupFiles * (LayerVoucher.maxBytes + 2048)
+    static let maxLookupAnswer: Int = maxLookupFiles * (LayerAttestation.maxBytes + 2048)
 
     /// The name of a file in requests. Without `key`, anyone who knows the file's digest can derive it.
     package static func id(of file: FileContent, key: ManifestKey?) -> Digest {
@@ -28,7 +28,12 @@ package enum FileIndexProtocol {
     package struct IndexedFile: Codable, Sendable {
         package var id: Digest
         package var parts: LazyIndex.Layer
-        package var voucher: String
+        package var attestation: String
+
+        enum CodingKeys: String, CodingKey {
+            case id, parts
+            case attestation = "voucher"
+        }
     }
 
     struct Offer: Codable, Sendable {

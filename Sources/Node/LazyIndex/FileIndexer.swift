@@ -21,7 +21,7 @@ struct FileIndexer: Sendable {
 
     /// Limit of concurrent uploads. They can take hours, so they do not count against those of layers.
     static let maxUploads: Int = 4
-    /// Cache bytes that a file needs for each chunk, and for its voucher, record and link.
+    /// Cache bytes that a file needs for each chunk, and for its attestation, record and link.
     private static let cost: (chunk: UInt64, file: UInt64) = (40, 256 << 10)
 
     private let parts: ClusterIndexer.Dependencies
@@ -36,10 +36,11 @@ struct FileIndexer: Sendable {
         guard lookup.ids.count <= FileIndexProtocol.maxLookupFiles else { throw Refusal(status: 400) }
         let signer = try? parts.signer()
         return lookup.ids.compactMap { id in
-            guard let found = store.layers(of: id, signedBy: signer).last, let voucher = store.voucher(of: found.parts)
+            guard let found = store.layers(of: id, signedBy: signer).last,
+                let attestation = store.attestation(of: found.parts)
             else { return nil }
             return FileIndexProtocol.IndexedFile(
-                id: id, parts: found.parts, voucher: String(decoding: voucher, as: UTF8.self))
+                id: id, parts: found.parts, attestation: String(decoding: attestation, as: UTF8.self))
         }
     }
 

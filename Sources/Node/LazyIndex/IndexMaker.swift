@@ -8,22 +8,22 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 
-/// Makes the lazy index of an ordinary image and attaches it to the image.
+/// Makes the lazy index of an OCI image and attaches it to the image.
 package struct IndexMaker: Sendable {
-    /// The identity that vouches for the layers.
+    /// The identity that attests the layers.
     package struct Signer: Sendable {
         let certificate: [UInt8]
         let key: [UInt8]
-        /// The `signerID` of its vouchers.
+        /// The `signerID` of its attestations.
         let id: String
-        /// The `keyID` of its vouchers.
+        /// The `keyID` of its attestations.
         package let keyID: Digest
 
         /// Both in PEM. The first certificate is the indexer's own.
         package init(certificate: [UInt8], key: [UInt8]) throws(LazyIndexError) {
-            guard let der = LayerVoucher.certificate(inPEM: certificate) else { throw .cannotSign }
+            guard let der = LayerAttestation.certificate(inPEM: certificate) else { throw .cannotSign }
             // An index that no node believes would take the place of a good one.
-            let probe = LayerVoucher(archive: SHA256.hash([]), headers: SHA256.hash([]), index: nil)
+            let probe = LayerAttestation(diffID: SHA256.hash([]), headers: SHA256.hash([]), index: nil)
             guard let signed = probe.signed(by: der, key: key), let id = signed.signerID, let keyID = signed.keyID
             else { throw .cannotSign }
             (self.id, self.keyID) = (id, keyID)
@@ -31,9 +31,11 @@ package struct IndexMaker: Sendable {
             self.key = key
         }
 
-        func sign(_ parts: LayerParts, of archive: Digest) throws(LazyIndexError) -> LayerVoucher {
-            guard let voucher = parts.voucher(for: archive).signed(by: certificate, key: key) else { throw .cannotSign }
-            return voucher
+        func sign(_ parts: LayerParts, of diffID: Digest) throws(LazyIndexError) -> LayerAttestation {
+            guard let attestation = parts.attestation(for: diffID).signed(by: certificate, key: key) else {
+                throw .cannotSign
+            }
+            return attestation
         }
     }
 
@@ -93,24 +95,24 @@ package struct IndexMaker: Sendable {
 
     /// Whether an index was signed with this signer's certificate.
     private func isOwn(_ index: LazyIndex, in repository: Reference) async -> Bool {
-        guard index.signerID ?? signer.id == signer.id, let part = index.layers.values.first?.voucher else {
+        guard index.signerID ?? signer.id == signer.id, let part = index.layers.values.first?.attestation else {
             return false
         }
         let reader: IndexPartReader = IndexPartReader(index, wanted: [part], in: repository, registry)
-        let bytes: [UInt8]? = try? await reader.read(part, limit: LayerVoucher.maxBytes)
-        return bytes.flatMap { LayerVoucher(decoding: $0) }?.certificate == signer.certificate
+        let bytes: [UInt8]? = try? await reader.read(part, limit: LayerAttestation.maxBytes)
+        return bytes.flatMap { LayerAttestation(decoding: $0) }?.certificate == signer.certificate
     }
 
-    /// This signer's index of an image in a store, and a reader of its vouchers.
+    /// This signer's index of an image in a store, and a reader of its attestations.
     private func earlierIndex(
         of image: Digest, in place: some IndexStore
-    ) async -> (index: LazyIndex, vouchers: IndexPartReader)? {
+    ) async -> (index: LazyIndex, attestations: IndexPartReader)? {
         guard let source = place.source else { return nil }
         var search: IndexSearch = IndexSearch(registry, for: image, in: source, trust: [signer.id: true])
         while let index = await search.next() {
             guard await isOwn(index, in: source.reference) else { continue }
-            let vouchers: [Descriptor] = index.layers.values.map(\.voucher)
-            return (index, IndexPartReader(index, wanted: vouchers, in: source.reference, registry))
+            let attestations: [Descriptor] = index.layers.values.map(\.attestation)
+            return (index, IndexPartReader(index, wanted: attestations, in: source.reference, registry))
         }
         return nil
     }
@@ -124,15 +126,16 @@ package struct IndexMaker: Sendable {
     ) async throws -> Made {
         let (manifest, image) = try await image(reference, platform)
         // Signatures and times differ each time, so those of an equal index are kept. Without one, they are made anew.
-        let earlier: (index: LazyIndex, vouchers: IndexPartReader)? = await earlierIndex(of: manifest.digest, in: place)
+        let earlier: (index: LazyIndex, attestations: IndexPartReader)? = await earlierIndex(
+            of: manifest.digest, in: place)
         let total = image.layers.reduce(0) { $0 + $1.descriptor.size }
         var writer: PackWriter = PackWriter()
         var packs: [Descriptor] = []
-        var archives: Set<Digest> = []
+        var diffIDs: Set<Digest> = []
         var (done, reused): (UInt64, Int) = (0, 0)
         let check: MountCheck = MountCheck(image)
         for layer in image.layers {
-            if archives.insert(layer.archive).inserted {
+            if diffIDs.insert(layer.diffID).inserted {
                 // Parts that are gone or damaged are made anew.
                 let copy = try? await copy(layer, reference)
                 if copy != nil { reused += 1 }
@@ -142,10 +145,11 @@ package struct IndexMaker: Sendable {
                         try await read(layer, reference) { progress(before + $0, total) }
                     }
                 try await work.run {
-                    try check.add(layer.archive, headers: parts.headers, hasData: parts.chunks != nil)
+                    try check.add(layer.diffID, headers: parts.headers, hasData: parts.chunks != nil)
                 }
-                let kept = await voucher(earlier?.index.layers[layer.archive], earlier?.vouchers, for: parts, of: layer)
-                for pack in try add(parts, kept ?? copy?.voucher, of: layer, to: &writer) {
+                let kept = await attestation(
+                    earlier?.index.layers[layer.diffID], earlier?.attestations, for: parts, of: layer)
+                for pack in try add(parts, kept ?? copy?.attestation, of: layer, to: &writer) {
                     packs.append(try await push(pack, to: place))
                 }
             }
@@ -165,26 +169,26 @@ package struct IndexMaker: Sendable {
             packs, artifactType: LazyIndex.artifactType, annotations: annotations, to: manifest)
         if let source = place.source { known.add(image.layers, of: reference, index, in: source.reference) }
         var made = Made(
-            manifest: manifest, artifact: attached.artifact, list: attached.list, layers: archives.count,
+            manifest: manifest, artifact: attached.artifact, list: attached.list, layers: diffIDs.count,
             imageSize: total, indexSize: UInt64(writer.totalSize))
         made.reusedLayers = reused
         return made
     }
 
-    private func image(_ reference: Reference, _ platform: Platform) async throws -> (Descriptor, OrdinaryImage) {
+    private func image(_ reference: Reference, _ platform: Platform) async throws -> (Descriptor, OCIImage) {
         guard !reference.isHub, reference.selection == .all else { throw LazyIndexError.notPublished(reference) }
         let found = try await registry.imageManifest(reference, platform: platform)
         guard found.manifest.layers.first?.mediaType != MediaTypes.bootstrap else {
-            throw LazyIndexError.notOrdinary(found.descriptor.digest)
+            throw LazyIndexError.notOCIImage(found.descriptor.digest)
         }
         let config = try await registry.blob(found.manifest.config, of: reference, limit: OCILimits.maxConfigSize)
-        return (found.descriptor, try OrdinaryImage(manifest: found.manifest, bytes: found.bytes, config: config))
+        return (found.descriptor, try OCIImage(manifest: found.manifest, bytes: found.bytes, config: config))
     }
 
-    /// The parts of a layer from another index; nil unless this signer has vouched for them there.
+    /// The parts of a layer from another index; nil unless this signer has attested them there.
     private func copy(
-        _ layer: OrdinaryImage.Layer, _ reference: Reference
-    ) async throws -> (parts: LayerParts, voucher: LayerVoucher)? {
+        _ layer: OCIImage.Layer, _ reference: Reference
+    ) async throws -> (parts: LayerParts, attestation: LayerAttestation)? {
         guard let entry = known[layer, of: reference] else { return nil }
         // An index has the names of a layer's files, so a repository gets it only if it has the layer.
         _ = try await registry.blobRange(
@@ -197,25 +201,26 @@ package struct IndexMaker: Sendable {
             return try await reader.read(part, limit: kind.limit)
         }
         let parts = LayerParts(
-            headers: try await bytes(.headers) ?? [], chunks: try await bytes(.chunks), places: try await bytes(.places)
+            headers: try await bytes(.headers) ?? [], chunks: try await bytes(.chunks),
+            checkpoints: try await bytes(.checkpoints)
         )
-        return await voucher(entry.parts, reader, for: parts, of: layer).map { (parts, $0) }
+        return await attestation(entry.parts, reader, for: parts, of: layer).map { (parts, $0) }
     }
 
-    /// A stored voucher, if it can be read and this signer has signed it for exactly these parts.
-    private func voucher(
-        _ stored: LazyIndex.Layer?, _ reader: IndexPartReader?, for parts: LayerParts, of layer: OrdinaryImage.Layer
-    ) async -> LayerVoucher? {
+    /// A stored attestation, if it can be read and this signer has signed it for exactly these parts.
+    private func attestation(
+        _ stored: LazyIndex.Layer?, _ reader: IndexPartReader?, for parts: LayerParts, of layer: OCIImage.Layer
+    ) async -> LayerAttestation? {
         guard let stored, let reader,
-            let bytes = try? await reader.read(stored.voucher, limit: LayerVoucher.maxBytes),
-            let voucher = LayerVoucher(decoding: bytes), voucher.certificate == signer.certificate,
-            voucher.statement == parts.voucher(for: layer.archive).statement, voucher.claimedSigner != nil
+            let bytes = try? await reader.read(stored.attestation, limit: LayerAttestation.maxBytes),
+            let attestation = LayerAttestation(decoding: bytes), attestation.certificate == signer.certificate,
+            attestation.statement == parts.attestation(for: layer.diffID).statement, attestation.claimedSigner != nil
         else { return nil }
-        return voucher
+        return attestation
     }
 
     private func read(
-        _ layer: OrdinaryImage.Layer, _ reference: Reference, _ progress: @escaping @Sendable (UInt64) -> Void
+        _ layer: OCIImage.Layer, _ reference: Reference, _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> LayerParts {
         if let file = layer.file {
             let download: FileDownload = FileDownload(file, work: work) { range, bypassingCaches in
@@ -226,7 +231,7 @@ package struct IndexMaker: Sendable {
             let index: ChunkIndex = try await download.index { progress($1 + UInt64($0.count)) }
             return LayerParts(file: file, index: index.chainedFile())
         }
-        let path = "\(directory)/chunkd-layer-\(getpid())-\(layer.archive.hex)"
+        let path = "\(directory)/chunkd-layer-\(getpid())-\(layer.diffID.hex)"
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
         // The file is gone when it is closed, however this ends.
         unlink(path)
@@ -234,15 +239,16 @@ package struct IndexMaker: Sendable {
         return try await work.run { try LayerParts(layer, file, progress) }
     }
 
-    /// Adds the parts of a layer, and signs them unless there is a voucher. Returns the packs that are full.
+    /// Adds the parts of a layer, and signs them unless there is an attestation. Returns the packs that are full.
     private func add(
-        _ parts: LayerParts, _ voucher: LayerVoucher?, of layer: OrdinaryImage.Layer, to writer: inout PackWriter
+        _ parts: LayerParts, _ attestation: LayerAttestation?, of layer: OCIImage.Layer, to writer: inout PackWriter
     ) throws -> [PackWriter.Pack] {
-        let voucher: LayerVoucher = try voucher ?? signer.sign(parts, of: layer.archive)
+        let attestation: LayerAttestation = try attestation ?? signer.sign(parts, of: layer.diffID)
         let all: [(LazyIndex.Kind, [UInt8]?)] = [
-            (.voucher, voucher.encoded()), (.headers, parts.headers), (.chunks, parts.chunks), (.places, parts.places),
+            (.attestation, attestation.encoded()), (.headers, parts.headers), (.chunks, parts.chunks),
+            (.checkpoints, parts.checkpoints),
         ]
-        return all.compactMap { kind, bytes in bytes.flatMap { writer.add($0, kind, of: layer.archive) } }
+        return all.compactMap { kind, bytes in bytes.flatMap { writer.add($0, kind, of: layer.diffID) } }
     }
 
     private func push(_ pack: PackWriter.Pack, to place: some IndexStore) async throws -> Descriptor {

@@ -29,10 +29,10 @@ package enum IndexProtocol {
     /// The tar layers of an image, in groups that fit one offer. To the indexer, each group is an
     /// image of its own.
     package static func groups(
-        of layers: [OrdinaryImage.Layer], manifest: [UInt8]
-    ) -> [(image: Digest, layers: [OrdinaryImage.Layer])] {
+        of layers: [OCIImage.Layer], manifest: [UInt8]
+    ) -> [(image: Digest, layers: [OCIImage.Layer])] {
         var seen: Set<Digest> = []
-        let archives: [OrdinaryImage.Layer] = layers.filter { !$0.isFile && seen.insert($0.archive).inserted }
+        let archives: [OCIImage.Layer] = layers.filter { !$0.isFile && seen.insert($0.diffID).inserted }
         return stride(from: 0, to: archives.count, by: Limits.maxBlobsPerImage).map { first in
             let suffix: [UInt8] = first == 0 ? [] : Array("\0\(first)".utf8)
             return (imageID(manifest: manifest + suffix), Array(archives[first...].prefix(Limits.maxBlobsPerImage)))
@@ -53,15 +53,20 @@ package enum IndexProtocol {
         var digest: Digest
         var size: UInt64
         var compression: MediaTypes.LayerCompression
-        var archive: Digest
+        var diffID: Digest
 
-        init(_ layer: OrdinaryImage.Layer) {
+        init(_ layer: OCIImage.Layer) {
             (digest, size) = (layer.descriptor.digest, layer.descriptor.size)
-            (compression, archive) = (layer.compression, layer.archive)
+            (compression, diffID) = (layer.compression, layer.diffID)
         }
 
         init(file: FileContent) {
-            (digest, size, compression, archive) = (file.digest, file.size, .none, file.layerID)
+            (digest, size, compression, diffID) = (file.digest, file.size, .none, file.layerID)
+        }
+
+        enum CodingKeys: String, CodingKey {
+            case digest, size, compression
+            case diffID = "archive"
         }
     }
 
@@ -77,9 +82,15 @@ package enum IndexProtocol {
 
     struct PartQuery: Codable, Sendable {
         var image: Digest
-        var archive: Digest
+        var diffID: Digest
         var part: Digest
         var offset: UInt64
+
+        enum CodingKeys: String, CodingKey {
+            case image
+            case diffID = "archive"
+            case part, offset
+        }
     }
 
     struct Offer: Codable, Sendable {
@@ -97,7 +108,7 @@ package enum IndexProtocol {
         var proof: Digest?
         package var canUpload: Bool
 
-        package init(_ layer: OrdinaryImage.Layer, proof: Digest?, canUpload: Bool) {
+        package init(_ layer: OCIImage.Layer, proof: Digest?, canUpload: Bool) {
             (self.layer, self.proof, self.canUpload) = (Layer(layer), proof, canUpload)
         }
     }
@@ -117,15 +128,15 @@ package enum IndexProtocol {
     }
 }
 
-extension OrdinaryImage.Layer {
+extension OCIImage.Layer {
     /// Whether an index lets a node start without this layer, whatever its peers have. A zstd layer is read from its beginning, and a read of
     /// its end must not pass its deadline: 256 MiB take 30 s at 72 Mbit/s.
     package var mayBeLazy: Bool { compression != .zstd || isShort }
 
-    /// `mayBeLazy`, once the index is known. A layer whose media type names the wrong compression has no places, so it is
+    /// `mayBeLazy`, once the index is known. A layer whose media type names the wrong compression has no checkpoints, so it is
     /// read from its beginning too.
-    package func mayBeLazy(hasData: Bool, hasPlaces: Bool) -> Bool {
-        isFile || mayBeLazy && (hasPlaces || !hasData || isShort)
+    package func mayBeLazy(hasData: Bool, hasCheckpoints: Bool) -> Bool {
+        isFile || mayBeLazy && (hasCheckpoints || !hasData || isShort)
     }
 
     /// Whether the registry can deliver all of it within a read's deadline, at the same rate.
@@ -136,8 +147,8 @@ extension OrdinaryImage.Layer {
     /// The layer as it would be without compression.
     package func uncompressed(size: UInt64) -> Self {
         Self(
-            descriptor: Descriptor(mediaType: MediaTypes.ociLayerTar, digest: archive, size: size), compression: .none,
-            archive: archive)
+            descriptor: Descriptor(mediaType: MediaTypes.ociLayerTar, digest: diffID, size: size), compression: .none,
+            diffID: diffID)
     }
 
     private var isShort: Bool { isStreamed(within: .seconds(30)) }

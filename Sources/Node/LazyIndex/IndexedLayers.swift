@@ -10,8 +10,8 @@ final class IndexedLayers: Sendable {
         let repository: Reference
     }
 
-    /// Another compression of an archive has other places. Another registry could name a private layer that it does not
-    /// have, and would get the names of its files.
+    /// Another compression of an archive has other checkpoints. Another registry could name a private layer that it
+    /// does not have, and would get the names of its files.
     private struct Key: Hashable {
         let registry: String
         let compressed: Digest
@@ -21,15 +21,15 @@ final class IndexedLayers: Sendable {
     private static let limit = 16_384
     private let entries = Mutex<[Key: Entry]>([:])
 
-    subscript(layer: OrdinaryImage.Layer, of image: Reference) -> Entry? {
+    subscript(layer: OCIImage.Layer, of image: Reference) -> Entry? {
         entries.withLock { $0[Key(registry: image.registry, compressed: layer.descriptor.digest)] }
     }
 
-    func add(_ layers: [OrdinaryImage.Layer], of image: Reference, _ index: LazyIndex, in repository: Reference) {
+    func add(_ layers: [OCIImage.Layer], of image: Reference, _ index: LazyIndex, in repository: Reference) {
         entries.withLock { entries in
             if entries.count + layers.count > Self.limit { entries = [:] }
             for layer in layers {
-                guard let parts = index.layers[layer.archive] else { continue }
+                guard let parts = index.layers[layer.diffID] else { continue }
                 let key = Key(registry: image.registry, compressed: layer.descriptor.digest)
                 entries[key] = Entry(parts: parts, index: index, repository: repository)
             }

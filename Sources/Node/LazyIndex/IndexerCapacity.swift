@@ -10,7 +10,7 @@ package struct IndexerCapacity: Sendable {
     private static let minBacklog: UInt64 = 4
 
     /// Limit of small layers, and of large ones. Some of them only wait for their next piece.
-    let places: Int
+    let slots: Int
     /// Limit of bytes of one layer that are received and not yet indexed: a whole number of pieces.
     let backlog: UInt64
     /// Bytes of memory after which no further layer of a kind is admitted.
@@ -21,14 +21,14 @@ package struct IndexerCapacity: Sendable {
     ///   - cacheBytes: the limit of the cache. All backlogs together take up to half as much again.
     package init(cores: Int, memory: UInt64, cacheBytes: UInt64) {
         let piece = UInt64(IndexProtocol.pieceSize)
-        places = max(4, cores)
-        backlog = max(Self.minBacklog, cacheBytes / 2 / UInt64(2 * places) / piece) * piece
+        slots = max(4, cores)
+        backlog = max(Self.minBacklog, cacheBytes / 2 / UInt64(2 * slots) / piece) * piece
         budget = memory / 4
     }
 
     func admits(_ layer: IndexProtocol.Layer, besides running: [IndexProtocol.Layer]) -> Bool {
         let alike = running.filter { ($0.size <= Self.smallLayer) == (layer.size <= Self.smallLayer) }
-        return alike.count < places && alike.reduce(0) { $0 + Self.memory(for: $1) } <= budget
+        return alike.count < slots && alike.reduce(0) { $0 + Self.memory(for: $1) } <= budget
     }
 
     /// An estimate: 24 MiB of buffers, and either zstd's window, which `--long` raises to 128 MiB, or the three copies

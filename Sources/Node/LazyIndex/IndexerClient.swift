@@ -22,27 +22,27 @@ package struct IndexerClient: Sendable {
     package init(_ connection: any IndexerConnection) { self.connection = connection }
 
     /// The index of those layers that the indexer has for the image; nil when it has none.
-    package func index(of image: Digest, layers: [OrdinaryImage.Layer]) async throws -> LazyIndex? {
+    package func index(of image: Digest, layers: [OCIImage.Layer]) async throws -> LazyIndex? {
         let answer: [UInt8] = try await post(
             IndexProtocol.lookupPath, try OCIJSON.encode(IndexProtocol.Lookup(image: image)), isUrgent: true)
         let wanted: Set<IndexProtocol.Layer> = Set(layers.map { IndexProtocol.Layer($0) })
         var found: [Digest: LazyIndex.Layer] = [:]
         for entry in try OCIJSON.decode([IndexProtocol.IndexedLayer].self, from: answer)
         where wanted.contains(entry.layer) {
-            found[entry.layer.archive] = entry.parts
+            found[entry.layer.diffID] = entry.parts
         }
         return found.isEmpty ? nil : LazyIndex(layers: found)
     }
 
     /// Downloads a part of a layer's index and verifies it.
-    package func part(_ part: Descriptor, of archive: Digest, in image: Digest, limit: Int) async throws -> [UInt8] {
+    package func part(_ part: Descriptor, of diffID: Digest, in image: Digest, limit: Int) async throws -> [UInt8] {
         guard part.size <= limit else {
             throw LazyIndexError.indexer("a metadata blob has \(part.size) bytes, limit \(limit)")
         }
         var bytes: [UInt8] = []
         while bytes.count < part.size {
             let query: IndexProtocol.PartQuery = IndexProtocol.PartQuery(
-                image: image, archive: archive, part: part.digest, offset: UInt64(bytes.count))
+                image: image, diffID: diffID, part: part.digest, offset: UInt64(bytes.count))
             let piece: [UInt8] = try await post(IndexProtocol.partPath, try OCIJSON.encode(query), isUrgent: true)
             bytes += piece
             if piece.count < IndexProtocol.pieceSize { break }

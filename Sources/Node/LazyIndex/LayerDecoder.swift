@@ -3,11 +3,11 @@ import ImageFormat
 import OCISpec
 import Zstandard
 
-/// Decompresses a layer piece by piece, from its beginning or from a place in it.
+/// Decompresses a layer piece by piece, from its beginning or from a checkpoint in it.
 ///
 /// Unchecked: one task uses it, for one call after the other.
 package final class LayerDecoder: @unchecked Sendable {
-    /// Bytes that a decoder which began at a place may need behind a stop, or behind the end of that place.
+    /// Bytes that a decoder which began at a checkpoint may need behind a stop, or behind the end of that checkpoint.
     package static let lookahead = SpanReader.lookahead
     /// Limit of bytes of an archive.
     private static let limit: UInt64 = 1 << 40
@@ -23,37 +23,37 @@ package final class LayerDecoder: @unchecked Sendable {
     private var taken = 0
     /// Bytes that went in and came out. They are only right for a decoder that began at the beginning.
     private var (stored, archive): (UInt64, UInt64) = (0, 0)
-    /// The places that were found so far; nil when none are noted.
-    private var notes: LayerPlaces.Notes?
-    /// Bytes of the archive between two places; nil when places are noted only on demand.
+    /// The checkpoints that were found so far; nil when none are noted.
+    private var notes: GzipCheckpoints.Notes?
+    /// Bytes of the archive between two checkpoints; nil when checkpoints are noted only on demand.
     private var spacing: UInt64?
-    /// Points near which places may be, and the layer's bytes from the first of them on.
+    /// Points near which checkpoints may be, and the layer's bytes from the first of them on.
     private var points: [InflatePoint] = []
     private var recent: [UInt8] = []
-    /// Offsets in the archive before which a place is to be noted.
+    /// Offsets in the archive before which a checkpoint is to be noted.
     private var wanted: [UInt64] = []
 
-    /// Bytes of the archive between two points, and their number, when places are noted on demand. A place can be noted
-    /// as long as no more than 8 MiB have come after it.
+    /// Bytes of the archive between two points, and their number, when checkpoints are noted on demand. A checkpoint
+    /// can be noted as long as no more than 8 MiB have come after it.
     private static let (pointSpacing, maxPoints): (UInt64, Int) = (64 << 10, 128)
 
-    /// The places that are noted.
+    /// The checkpoints that are noted.
     package enum Noting {
         /// One for so many bytes of the archive, and fewer if the compressed layer's `size` is large.
         case every(UInt64, size: UInt64? = nil)
-        /// Those that `notePlace` asks for, as far as the index of a compressed layer of this size has room.
+        /// Those that `noteCheckpoint` asks for, as far as the index of a compressed layer of this size has room.
         case onDemand(size: UInt64)
     }
 
     /// Begins at the beginning of a layer.
-    package init(_ compression: MediaTypes.LayerCompression, notingPlaces noting: Noting? = nil) throws {
+    package init(_ compression: MediaTypes.LayerCompression, notingCheckpoints noting: Noting? = nil) throws {
         declared = compression
         try begin(compression)
         guard let noting else { return }
         switch noting {
         case .every(let spacing, let size):
-            (self.spacing, notes) = (spacing, LayerPlaces.Notes(size: size, isWide: true))
-        case .onDemand(let size): notes = LayerPlaces.Notes(size: size)
+            (self.spacing, notes) = (spacing, GzipCheckpoints.Notes(size: size, isWide: true))
+        case .onDemand(let size): notes = GzipCheckpoints.Notes(size: size)
         }
         gzip?.notePoints(every: spacing ?? Self.pointSpacing)
     }
@@ -73,15 +73,18 @@ package final class LayerDecoder: @unchecked Sendable {
         try StreamDecompressor(limit: limit, maxWindowLog: StreamDecompressor.maxLayerWindowLog)
     }
 
-    /// Begins at a place. The first byte to add is the place's `firstByte`.
-    package init(_ compression: MediaTypes.LayerCompression, at place: LayerPlaces.Place, window: [UInt8]) throws {
+    /// Begins at a checkpoint. The first byte to add is the checkpoint's `firstByte`.
+    package init(_ compression: MediaTypes.LayerCompression, at checkpoint: GzipCheckpoints.Checkpoint, window: [UInt8])
+        throws
+    {
         switch compression {
         case .none: break
         case .gzip:
-            let headerSize = (place.headerBits + 7) / 8
-            let header = BlockHeader(bytes: Array(window.prefix(headerSize)), bitCount: place.headerBits)
+            let headerSize = (checkpoint.headerBits + 7) / 8
+            let header = BlockHeader(bytes: Array(window.prefix(headerSize)), bitCount: checkpoint.headerBits)
             let point = InflatePoint(
-                output: place.archive, input: place.stored, bits: place.bits, header: headerSize > 0 ? header : nil,
+                output: checkpoint.archive, input: checkpoint.stored, bits: checkpoint.bits,
+                header: headerSize > 0 ? header : nil,
                 window: Array(window.dropFirst(headerSize)))
             span = try SpanReader(from: point, limit: Self.limit, ignoresTrailingBytes: true)
         case .zstd: zstd = try Self.zstdReader()
@@ -101,7 +104,7 @@ package final class LayerDecoder: @unchecked Sendable {
         if declared != nil, input.count < MediaTypes.LayerCompression.magicSize { return false }
         if let declared = declared.take(), declared.corrected(by: input) != declared {
             try self.begin(declared.corrected(by: input))
-            // A reader that begins at a place knows only the media type.
+            // A reader that begins at a checkpoint knows only the media type.
             notes = nil
         }
         let begin = archive
@@ -113,7 +116,7 @@ package final class LayerDecoder: @unchecked Sendable {
                     try take(piece)
                 }
             }
-            if notes != nil { try notePlaces(input[taken..<end]) }
+            if notes != nil { try noteCheckpoints(input[taken..<end]) }
             taken = end
         }
         return archive > begin
@@ -131,8 +134,8 @@ package final class LayerDecoder: @unchecked Sendable {
         }
     }
 
-    /// Notes the last place before an offset in the archive, which has come already. Offsets are ascending.
-    package func notePlace(before offset: UInt64) {
+    /// Notes the last checkpoint before an offset in the archive, which has come already. Offsets are ascending.
+    package func noteCheckpoint(before offset: UInt64) {
         guard notes != nil else { return }
         if gzip != nil {
             wanted.append(offset)
@@ -142,8 +145,8 @@ package final class LayerDecoder: @unchecked Sendable {
         }
     }
 
-    /// Notes the places in bytes that were decompressed now.
-    private func notePlaces(_ bytes: ArraySlice<UInt8>) throws {
+    /// Notes the checkpoints in bytes that were decompressed now.
+    private func noteCheckpoints(_ bytes: ArraySlice<UInt8>) throws {
         stored += UInt64(bytes.count)
         notes?.pass(archive: archive, stored: stored)
         if gzip != nil {
@@ -154,11 +157,11 @@ package final class LayerDecoder: @unchecked Sendable {
             try noteWanted()
             forget()
         } else if zstd == nil, let spacing, archive % spacing == 0 {
-            notePlace(before: archive)
+            noteCheckpoint(before: archive)
         }
     }
 
-    /// Notes the places that are wanted. Each waits for the bytes that show which part of its window is needed.
+    /// Notes the checkpoints that are wanted. Each waits for the bytes that show which part of its window is needed.
     private func noteWanted(isAtEnd: Bool = false) throws {
         while let offset = wanted.first {
             if let last = points.lastIndex(where: { $0.output <= offset }) {
@@ -198,8 +201,8 @@ package final class LayerDecoder: @unchecked Sendable {
                 headerBits: point.header?.bitCount ?? 0, window: window))
     }
 
-    /// The places that were found, when all of the layer has come.
-    package func finishNotes() throws -> LayerPlaces.Notes? {
+    /// The checkpoints that were found, when all of the layer has come.
+    package func finishNotes() throws -> GzipCheckpoints.Notes? {
         try noteWanted(isAtEnd: true)
         return notes
     }

@@ -39,7 +39,7 @@ extension LayerPaths {
     }
 }
 
-extension LayerPlaces {
+extension GzipCheckpoints {
     /// Decompresses the window of a checkpoint: the bytes of the archive that a decoder needs to start there.
     package static func window(from stored: [UInt8]) throws -> [UInt8] {
         guard !stored.isEmpty else { return [] }

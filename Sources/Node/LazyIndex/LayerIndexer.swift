@@ -11,20 +11,20 @@ package struct LayerParts: Sendable {
     package var headers: [UInt8] = []
     /// The chunk index of the file data; nil when there is none.
     package var chunks: [UInt8]?
-    /// The places where the compressed layer can be entered; nil when there are no chunks.
-    package var places: [UInt8]?
+    /// The checkpoints where the compressed layer can be entered; nil when there are no chunks.
+    package var checkpoints: [UInt8]?
 
-    /// The unsigned voucher for these parts.
-    func voucher(for archive: Digest) -> LayerVoucher {
-        LayerVoucher(archive: archive, headers: SHA256.hash(headers), index: chunks.map { SHA256.hash($0) })
+    /// The unsigned attestation for these parts.
+    func attestation(for diffID: Digest) -> LayerAttestation {
+        LayerAttestation(diffID: diffID, headers: SHA256.hash(headers), index: chunks.map { SHA256.hash($0) })
     }
 }
 
 extension LayerParts {
-    init(file: FileContent, index: [UInt8]) { self.init(headers: file.record, chunks: index, places: nil) }
+    init(file: FileContent, index: [UInt8]) { self.init(headers: file.record, chunks: index, checkpoints: nil) }
 
     /// Reads a compressed layer once. This blocks. `progress` gets the number of compressed bytes that were read.
-    package init(_ layer: OrdinaryImage.Layer, _ file: File, _ progress: (UInt64) throws -> Void) throws {
+    package init(_ layer: OCIImage.Layer, _ file: File, _ progress: (UInt64) throws -> Void) throws {
         let indexer = try LayerIndexer(layer)
         var done: UInt64 = 0
         while done < layer.descriptor.size {
@@ -41,7 +41,7 @@ extension LayerParts {
 final class LayerIndexer {
     static let piece = 1 << 20
 
-    private let layer: OrdinaryImage.Layer
+    private let layer: OCIImage.Layer
     private let decoder: LayerDecoder
     private let compressor: FrameCompressor
     private var splitter = LayerSplitter()
@@ -51,41 +51,41 @@ final class LayerIndexer {
     private var headers: [UInt8] = []
     private var pending: [UInt8] = []
     private var ends: [(end: UInt64, digest: Digest)] = []
-    /// The number of chunks for which a place was requested.
+    /// The number of chunks for which a checkpoint was requested.
     private var placed = 0
 
-    init(_ layer: OrdinaryImage.Layer) throws {
+    init(_ layer: OCIImage.Layer) throws {
         self.layer = layer
-        decoder = try LayerDecoder(layer.compression, notingPlaces: .onDemand(size: layer.descriptor.size))
+        decoder = try LayerDecoder(layer.compression, notingCheckpoints: .onDemand(size: layer.descriptor.size))
         compressor = try FrameCompressor()
     }
 
     /// Takes the next compressed bytes.
     func add(_ bytes: [UInt8]) throws {
         decoder.add(bytes)
-        while try decoder.next(Self.piece, { try split($0) }) { notePlaces() }
+        while try decoder.next(Self.piece, { try split($0) }) { noteCheckpoints() }
     }
 
     /// Throws unless the bytes decompressed to the layer's archive.
     func finish() throws -> LayerParts {
         try splitter.finish { add(chunk: $0) }
-        notePlaces()
+        noteCheckpoints()
         if !pending.isEmpty { try compress() }
         let found = archive.finalize()
-        guard found == layer.archive else {
-            throw LazyIndexError.wrongArchive(layer: layer.descriptor.digest, expected: layer.archive, found: found)
+        guard found == layer.diffID else {
+            throw LazyIndexError.wrongArchive(layer: layer.descriptor.digest, expected: layer.diffID, found: found)
         }
         guard !ends.isEmpty else { return LayerParts(headers: headers) }
         let index = try ChunkIndex(chunks: ends)
         let sizes = ContentChunker.Parameters.standard
-        let places = try decoder.finishNotes().flatMap { notes in
-            LayerPlaces.file(
+        let checkpoints = try decoder.finishNotes().flatMap { notes in
+            GzipCheckpoints.file(
                 notes, chunks: (0..<index.count).map { data.archive(of: index[$0].range) },
                 files: data.files(in: index), size: layer.descriptor.size)
         }
         return LayerParts(
             headers: headers, chunks: index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max)),
-            places: places)
+            checkpoints: checkpoints)
     }
 
     private func split(_ bytes: UnsafeRawBufferPointer) throws {
@@ -109,10 +109,10 @@ final class LayerIndexer {
         ends.append(((ends.last?.end ?? 0) + UInt64(chunk.count), SHA256.hash(chunk)))
     }
 
-    /// Has a place noted before each chunk whose beginning has come.
-    private func notePlaces() {
+    /// Has a checkpoint noted before each chunk whose beginning has come.
+    private func noteCheckpoints() {
         while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1].end) {
-            decoder.notePlace(before: start)
+            decoder.noteCheckpoint(before: start)
             placed += 1
         }
     }
@@ -120,7 +120,7 @@ final class LayerIndexer {
 
 /// The reason why an index could not be made.
 package enum LazyIndexError: Error, CustomStringConvertible {
-    case notOrdinary(Digest)
+    case notOCIImage(Digest)
     case wrongArchive(layer: Digest, expected: Digest, found: Digest)
     case cannotSign
     /// A Hub model or a selection of files has no manifest in a registry that an index could refer to.
@@ -133,7 +133,7 @@ package enum LazyIndexError: Error, CustomStringConvertible {
 
     package var description: String {
         switch self {
-        case .notOrdinary(let manifest): "image \(manifest) is a native image: it needs no index"
+        case .notOCIImage(let manifest): "image \(manifest) is a native image: it needs no index"
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
         case .notPublished(let model) where model.isHub:

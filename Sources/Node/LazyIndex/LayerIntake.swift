@@ -26,9 +26,9 @@ final class LayerIntake: @unchecked Sendable {
         file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
         // The file is gone when it is closed, however this ends.
         unlink(path)
-        let described = OrdinaryImage.Layer(
+        let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
-            compression: layer.compression, archive: layer.archive)
+            compression: layer.compression, diffID: layer.diffID)
         if needsIndex { indexer = .success(try LayerIndexer(described)) }
     }
 

@@ -2,7 +2,7 @@ import ChunkModel
 import ImageFormat
 import OCISpec
 
-/// The parts that let a node mount an ordinary image before its layers have come: an artifact that refers to the
+/// The parts that let a node mount an OCI image before its layers have come: an artifact that refers to the
 /// image's manifest (docs/internals/formats/lazy.md, "The artifact"). Value type.
 package struct LazyIndex: Sendable, Equatable {
     /// Format 2: the parts are in packs.
@@ -10,63 +10,77 @@ package struct LazyIndex: Sendable, Equatable {
     /// Format 1: each part is a blob. It is read and copied, but no longer made.
     static let unpackedArtifactType: String = "application/vnd.chunkd.lazy-index.v1"
     package static let artifactTypes: [String] = [artifactType, unpackedArtifactType]
-    package static let maxPlacesSize = LayerPlaces.maxBytes
+    package static let maxCheckpointsSize = GzipCheckpoints.maxBytes
     package static let headersType = "application/vnd.chunkd.layer.headers.v1.tar+zstd"
     static let packType: String = "application/vnd.chunkd.lazy-index.pack.v1"
     /// The annotation of a pack with its `PackTable`.
     static let tableAnnotation: String = "dev.chunkd.lazy-index.parts"
     /// The annotation of an artifact, or of its entry in an image index, with the digest of the image's manifest.
     static let imageAnnotation = "dev.chunkd.lazy-index.of"
-    /// The annotation of an artifact with the `signerID` of its vouchers.
+    /// The annotation of an artifact with the `signerID` of its attestations.
     package static let signerAnnotation: String = "dev.chunkd.lazy-index.signer"
 
     /// The kinds of parts, by their names in a `PackTable`.
-    package enum Kind: String, Sendable, CaseIterable {
-        case voucher, headers, chunks, places
+    package enum Kind: String, Sendable, CaseIterable, CustomStringConvertible {
+        case attestation = "voucher"
+        case headers, chunks
+        case checkpoints = "places"
 
         var mediaType: String {
             switch self {
-            case .voucher: LayerVoucher.mediaType
+            case .attestation: LayerAttestation.mediaType
             case .headers: LazyIndex.headersType
             case .chunks: MediaTypes.chunkIndex
-            case .places: LayerPlaces.mediaType
+            case .checkpoints: GzipCheckpoints.mediaType
             }
         }
 
         /// Limit of a part's bytes.
         package var limit: Int {
             switch self {
-            case .voucher: LayerVoucher.maxBytes
+            case .attestation: LayerAttestation.maxBytes
             case .headers: Limits.maxBootstrapSize
             case .chunks: Limits.maxChunkIndexSize
-            case .places: LayerPlaces.maxBytes
+            case .checkpoints: GzipCheckpoints.maxBytes
             }
         }
+
+        package var description: String { rawValue }
     }
 
     /// The parts of one layer.
     package struct Layer: Sendable, Equatable, Codable {
-        package var voucher: Descriptor
+        package var attestation: Descriptor
         package var headers: Descriptor
         /// Nil for a layer without file data.
         package var chunks: Descriptor?
         /// Nil when the layer can only be read from its beginning.
-        package var places: Descriptor?
+        package var checkpoints: Descriptor?
 
         package var size: UInt64 { parts.reduce(0) { $0 + $1.size } }
-        package var parts: [Descriptor] { [voucher, headers] + [chunks, places].compactMap(\.self) }
+        package var parts: [Descriptor] { [attestation, headers] + [chunks, checkpoints].compactMap(\.self) }
 
-        package init(voucher: Descriptor, headers: Descriptor, chunks: Descriptor? = nil, places: Descriptor? = nil) {
-            (self.voucher, self.headers, self.chunks, self.places) = (voucher, headers, chunks, places)
+        package init(
+            attestation: Descriptor, headers: Descriptor, chunks: Descriptor? = nil, checkpoints: Descriptor? = nil
+        ) {
+            (self.attestation, self.headers, self.chunks, self.checkpoints) = (
+                attestation, headers, chunks, checkpoints
+            )
         }
 
         package subscript(kind: Kind) -> Descriptor? {
             switch kind {
-            case .voucher: voucher
+            case .attestation: attestation
             case .headers: headers
             case .chunks: chunks
-            case .places: places
+            case .checkpoints: checkpoints
             }
+        }
+
+        enum CodingKeys: String, CodingKey {
+            case attestation = "voucher"
+            case headers, chunks
+            case checkpoints = "places"
         }
     }
 
@@ -105,8 +119,8 @@ package struct LazyIndex: Sendable, Equatable {
         var found: [Digest: [String: Descriptor]] = [:]
         var locations: [Digest: Location] = [:]
         for blob in blobs {
-            if let archive = blob.annotations[ChunkdImage.layerAnnotation].flatMap({ Digest(hex: $0) }) {
-                found[archive, default: [:]][blob.mediaType] = blob
+            if let diffID = blob.annotations[ChunkdImage.layerAnnotation].flatMap({ Digest(hex: $0) }) {
+                found[diffID, default: [:]][blob.mediaType] = blob
             }
             guard blob.mediaType == Self.packType,
                 let table = blob.annotations[Self.tableAnnotation].flatMap({ PackTable($0, packSize: blob.size) })
@@ -116,17 +130,19 @@ package struct LazyIndex: Sendable, Equatable {
             for entry in table.entries {
                 defer { offset += entry.size }
                 guard let type = Kind(rawValue: entry.kind)?.mediaType else { continue }
-                found[entry.archive, default: [:]][type] = Descriptor(
+                found[entry.diffID, default: [:]][type] = Descriptor(
                     mediaType: type, digest: entry.digest, size: entry.size)
                 locations[entry.digest] = Location(pack: pack, range: offset..<offset + entry.size)
             }
         }
         self.locations = locations
         layers = found.compactMapValues { parts in
-            guard let voucher = parts[LayerVoucher.mediaType], let headers = parts[Self.headersType] else { return nil }
+            guard let attestation = parts[LayerAttestation.mediaType], let headers = parts[Self.headersType] else {
+                return nil
+            }
             return Layer(
-                voucher: voucher, headers: headers, chunks: parts[MediaTypes.chunkIndex],
-                places: parts[LayerPlaces.mediaType])
+                attestation: attestation, headers: headers, chunks: parts[MediaTypes.chunkIndex],
+                checkpoints: parts[GzipCheckpoints.mediaType])
         }
     }
 

@@ -13,33 +13,33 @@ package final class MountCheck: @unchecked Sendable {
         fileprivate init(_ reason: String) { description = "no node could mount this image: \(reason)" }
     }
 
-    private let image: OrdinaryImage
+    private let image: OCIImage
     /// The layers that are not merged yet, the lowest first.
-    private var remaining: ArraySlice<OrdinaryImage.Layer>
+    private var remaining: ArraySlice<OCIImage.Layer>
     /// The parts of those of them that were added.
     private var added: [Digest: (headers: [UInt8], hasData: Bool)] = [:]
     private var devices: [Digest] = []
     private var tree: LayerTree = LayerTree()
 
-    package init(_ image: OrdinaryImage) { (self.image, remaining) = (image, image.layers[...]) }
+    package init(_ image: OCIImage) { (self.image, remaining) = (image, image.layers[...]) }
 
     /// Adds a layer, and merges all that can be merged now. A layer that the image repeats is added once.
     /// - Parameter headers: the layer's headers, compressed with zstd.
-    package func add(_ archive: Digest, headers: [UInt8], hasData: Bool) throws(Failure) {
+    package func add(_ diffID: Digest, headers: [UInt8], hasData: Bool) throws(Failure) {
         guard headers.count <= Limits.maxBootstrapSize else {
             throw Failure(
-                "layer \(archive) has \(headers.count) bytes of compressed headers, limit \(Limits.maxBootstrapSize)")
+                "layer \(diffID) has \(headers.count) bytes of compressed headers, limit \(Limits.maxBootstrapSize)")
         }
-        added[archive] = (headers, hasData)
-        while let layer = remaining.first, let parts = added[layer.archive] {
+        added[diffID] = (headers, hasData)
+        while let layer = remaining.first, let parts = added[layer.diffID] {
             remaining.removeFirst()
-            if !remaining.contains(where: { $0.archive == layer.archive }) { added[layer.archive] = nil }
-            if parts.hasData, !devices.contains(layer.archive) { devices.append(layer.archive) }
+            if !remaining.contains(where: { $0.diffID == layer.diffID }) { added[layer.diffID] = nil }
+            if parts.hasData, !devices.contains(layer.diffID) { devices.append(layer.diffID) }
             if layer.isFile { continue }
             guard image.files != nil || devices.count <= Limits.maxBlobsPerImage else {
                 throw Failure(ImageDocument.tooManyDataLayers)
             }
-            let device: UInt16 = devices.firstIndex(of: layer.archive).map { UInt16($0 + 1) } ?? 0
+            let device: UInt16 = devices.firstIndex(of: layer.diffID).map { UInt16($0 + 1) } ?? 0
             do { try tree.add(compressedHeaders: parts.headers, device: device) } catch {
                 throw Failure("\(layer.descriptor.digest): \(error)")
             }

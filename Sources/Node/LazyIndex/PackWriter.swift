@@ -5,8 +5,9 @@ import OCISpec
 
 /// Divides the parts of a lazy index among packs. Value type.
 ///
-/// Readers need different parts: all vouchers, the metadata of the layers that they lack, and sometimes no places. So
-/// each of these groups has its own packs, in the order of the layers, and what a reader needs is one range of each.
+/// Readers need different parts: all attestations, the metadata of the layers that they lack, and sometimes no
+/// checkpoints. So each of these groups has its own packs, in the order of the layers, and what a reader needs is one
+/// range of each.
 struct PackWriter {
     struct Pack {
         fileprivate var entries: [PackTable.Entry] = []
@@ -28,12 +29,12 @@ struct PackWriter {
     private(set) var totalSize: Int = 0
 
     /// Adds a part. Returns the pack that has no room for it, if any.
-    mutating func add(_ bytes: [UInt8], _ kind: LazyIndex.Kind, of archive: Digest) -> Pack? {
+    mutating func add(_ bytes: [UInt8], _ kind: LazyIndex.Kind, of diffID: Digest) -> Pack? {
         let group: Int =
             switch kind {
-            case .voucher: 0
+            case .attestation: 0
             case .headers, .chunks: 1
-            case .places: 2
+            case .checkpoints: 2
             }
         var full: Pack?
         if !unfinished[group].entries.isEmpty, unfinished[group].bytes.count + bytes.count > Self.packSize {
@@ -41,7 +42,7 @@ struct PackWriter {
         }
         unfinished[group].entries.append(
             PackTable.Entry(
-                archive: archive, kind: kind.rawValue, size: UInt64(bytes.count), digest: SHA256.hash(bytes)))
+                diffID: diffID, kind: kind.rawValue, size: UInt64(bytes.count), digest: SHA256.hash(bytes)))
         unfinished[group].bytes += bytes
         totalSize += bytes.count
         return full

@@ -105,7 +105,7 @@ package final class BlobCache: Sendable {
     package func has(_ digest: Digest, size: UInt64) -> Bool { state.withLock { $0.entries[digest]?.size == size } }
 
     func path(_ digest: Digest) -> String { "\(directory)/blobs/\(digest.hex)" }
-    func placesPath(_ digest: Digest) -> String { "\(directory)/places/\(digest.hex)" }
+    func repositoriesPath(_ digest: Digest) -> String { "\(directory)/places/\(digest.hex)" }
 
     // MARK: - Reading
 
@@ -343,7 +343,7 @@ package final class BlobCache: Sendable {
     }
 
     private func delete(_ digest: Digest) {
-        for path in [path(digest), placesPath(digest)] { unlink(path) }
+        for path in [path(digest), repositoriesPath(digest)] { unlink(path) }
         evicted(digest)
     }
 }

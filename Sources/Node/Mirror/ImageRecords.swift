@@ -3,7 +3,7 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// The ordinary images that are shared with peers, kept over restarts: docs/internals/formats/mirror.md, "On disk". Without them
+/// The OCI images that are shared with peers, kept over restarts: docs/internals/formats/mirror.md, "On disk". Without them
 /// the blobs on disk would belong to no image until it is pulled again. Thread-safe; every call blocks on the disk.
 package struct ImageRecords: Sendable {
     package struct Record: Sendable, Equatable {

@@ -1,7 +1,7 @@
 import ChunkModel
 import OCISpec
 
-/// The ordinary images that the mirror knows, and the repositories from which each client has proved that it may pull.
+/// The OCI images that the mirror knows, and the repositories from which each client has proved that it may pull.
 /// A value type: time is an argument.
 struct MirrorBook {
     /// An image whose manifest passed through the mirror.
@@ -19,7 +19,7 @@ struct MirrorBook {
         fileprivate var lastUsed: Duration
     }
 
-    private struct Place: Hashable {
+    private struct Location: Hashable {
         let blob: Digest
         let repository: String
     }
@@ -34,13 +34,13 @@ struct MirrorBook {
     /// Limit of grants. A node pulls from fewer repositories in ten minutes.
     static let maxGrants = 1024
     /// Limit of places of blobs: 256 images of 64 blobs.
-    static let maxPlaces = 16_384
+    static let maxLocations = 16_384
     /// How long a proved right counts. Tokens of registries themselves are valid for five minutes or more.
     static let trusted = Duration.seconds(600)
 
     private var images: [Digest: Image] = [:]
     private var grants: [Grant: Duration] = [:]
-    private var places: Set<Place> = []
+    private var locations: Set<Location> = []
     /// The repositories that were refused to an anonymous caller, and the time until which that counts.
     private var restricted: [String: Duration] = [:]
 
@@ -101,12 +101,12 @@ struct MirrorBook {
     /// Notes that the repository has the blob: the blob came from there, or the registry has confirmed it.
     mutating func note(_ blob: Digest, in repository: Reference) {
         // Forgotten entries are requested again when they are needed.
-        if places.count >= Self.maxPlaces { places = [] }
-        places.insert(Place(blob: blob, repository: repository.name))
+        if locations.count >= Self.maxLocations { locations = [] }
+        locations.insert(Location(blob: blob, repository: repository.name))
     }
 
     func has(_ blob: Digest, in repository: Reference) -> Bool {
-        places.contains(Place(blob: blob, repository: repository.name))
+        locations.contains(Location(blob: blob, repository: repository.name))
     }
 
     /// An image of the repository that has the blob. Images that peers know come first, then the most recently used.

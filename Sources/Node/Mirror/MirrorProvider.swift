@@ -32,7 +32,7 @@ struct MirrorProvider: PartProvider {
         return residency
     }
 
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         await running?.whole(blobs[number], of: parts.id, mayFetch: mayFetch, wait: wait) ?? .absent
     }
 
@@ -46,7 +46,7 @@ extension MirrorService {
     /// Bytes that were hashed within this time are given to peers without another check, since peers hash them anyway.
     static let peerTrust = Duration.seconds(600)
 
-    fileprivate func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    fileprivate func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         guard let image = book.withLock({ $0.image(named: id) }) else { return .absent }
         let isHere = parts.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
         if isHere, !(await isOf(image.repository, blob.digest, image.access(now: now))) { return .absent }
@@ -63,7 +63,7 @@ extension MirrorService {
         }
     }
 
-    private func here(_ lease: BlobCache.Lease) -> WholeAnswer {
+    private func here(_ lease: BlobCache.Lease) -> PartAnswer {
         let sent = parts.mirrorMetrics.sentToPeers
         return .here(lease.file) { isSent in if isSent { sent.increment(by: lease.size) } }
     }

@@ -10,7 +10,7 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// Answers containerd's requests for ordinary images: docs/internals/formats/mirror.md. Thread-safe; never blocks.
+/// Answers containerd's requests for OCI images: docs/internals/formats/mirror.md. Thread-safe; never blocks.
 ///
 /// The mirror refuses at once what it cannot do, and containerd goes on to the registry. So a pull never fails because
 /// of the mirror.

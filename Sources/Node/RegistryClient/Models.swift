@@ -2,7 +2,7 @@ import ChunkModel
 import Integrity
 import OCISpec
 
-extension OrdinaryImage {
+extension OCIImage {
     /// Checks a container image or a model. `bytes` are the manifest's.
     package init(manifest: Manifest, bytes: [UInt8], config: [UInt8]) throws(OCISpecError) {
         if FileList.isModel(manifest: bytes) {

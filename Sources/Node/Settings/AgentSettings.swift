@@ -173,7 +173,7 @@ package struct AgentSettings: Equatable, Sendable {
         package var enabled = false
         /// The socket's path; empty for `snapshotter.sock` in the run directory.
         package var socket = ""
-        /// Repositories whose ordinary images containerd always unpacks.
+        /// Repositories whose OCI images containerd always unpacks.
         package var unpackedImages: [RepositoryPattern] = []
     }
 
@@ -232,7 +232,7 @@ package struct AgentSettings: Equatable, Sendable {
         package var providerBinDirectory: String = ""
     }
 
-    /// The mirror of registries for ordinary images.
+    /// The mirror of registries for OCI images.
     package struct Mirror: Equatable, Sendable {
         package var enabled = false
         /// A loopback address.

@@ -193,7 +193,7 @@ struct SnapshotNode: SnapshotHost {
     }
 
     func isComplete(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> Bool {
-        try await info(of: image)?.blobs.allSatisfy(\.graduated) == true
+        try await info(of: image)?.blobs.allSatisfy(\.fullyCached) == true
     }
 
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage {

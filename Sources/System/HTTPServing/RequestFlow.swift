@@ -11,7 +11,7 @@ package struct RequestFlowLimits: Sendable {
     package var stall: TimeAmount
     /// Whether requests may have a body. The handler limits its length.
     package var takesBodies = false
-    /// Whether a client that is slow to take its answer may lose its place to another.
+    /// Whether a client that is slow to take its answer may lose its slot to another.
     package var displacesSlowClients = true
     /// Bytes of all header fields of a request.
     package var headBytes = 16 << 10
@@ -137,7 +137,7 @@ package final class RequestFlow: ChannelDuplexHandler {
             return
         }
         unsent += 1
-        if unsent == 1 { waitForClient(limits.stall, mayLosePlace: limits.displacesSlowClients) }
+        if unsent == 1 { waitForClient(limits.stall, mayLoseSlot: limits.displacesSlowClients) }
         let written = promise ?? context.eventLoop.makePromise()
         written.futureResult.assumeIsolated().whenComplete { _ in self.partIsTaken() }
         context.write(data, promise: written)
@@ -147,7 +147,7 @@ package final class RequestFlow: ChannelDuplexHandler {
         unsent -= 1
         guard context != nil else { return }
         if unsent > 0 {
-            waitForClient(limits.stall, mayLosePlace: limits.displacesSlowClients)
+            waitForClient(limits.stall, mayLoseSlot: limits.displacesSlowClients)
         } else if end != nil {
             writeEnd()
         } else {
@@ -171,9 +171,9 @@ package final class RequestFlow: ChannelDuplexHandler {
 
     // MARK: Time
 
-    private func waitForClient(_ time: TimeAmount, mayLosePlace: Bool = true) {
+    private func waitForClient(_ time: TimeAmount, mayLoseSlot: Bool = true) {
         guard let context else { return }
-        connections.note(context.channel, isWaiting: mayLosePlace)
+        connections.note(context.channel, isWaiting: mayLoseSlot)
         timer?.cancel()
         timer = context.eventLoop.assumeIsolated().scheduleTask(in: time) { self.close() }
     }

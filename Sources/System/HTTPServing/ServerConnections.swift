@@ -7,12 +7,12 @@ package final class ServerConnections: Sendable {
     package enum Loss: String, Sendable, CaseIterable {
         /// The connection was closed to make room for a newcomer.
         case displaced
-        /// There was no place for the connection.
+        /// There was no slot for the connection.
         case refused
     }
 
     private struct State {
-        var places: Places<ObjectIdentifier>
+        var slots: ConnectionSlots<ObjectIdentifier>
         var channels: [ObjectIdentifier: any Channel] = [:]
     }
 
@@ -21,20 +21,20 @@ package final class ServerConnections: Sendable {
 
     /// `onLoss` is called on event loops and must not block.
     package init(limit: Int, onLoss: @escaping @Sendable (Loss) -> Void = { _ in }) {
-        state = Mutex(State(places: Places(limit: limit)))
+        state = Mutex(State(slots: ConnectionSlots(limit: limit)))
         self.onLoss = onLoss
     }
 
-    package var count: Int { state.withLock { $0.places.count } }
+    package var count: Int { state.withLock { $0.slots.count } }
 
-    /// Gives a connection a place; false when there is none. The connection keeps it until the channel closes or a
-    /// newcomer gets it. A client that has disconnected already gets no place.
+    /// Gives a connection a slot; false when there is none. The connection keeps it until the channel closes or a
+    /// newcomer gets it. A client that has disconnected already gets no slot.
     package func admit(_ channel: any Channel) -> Bool {
         guard channel.remoteAddress != nil || channel.localAddress?.port == nil else { return false }
         let id = ObjectIdentifier(channel)
         let address = channel.remoteAddress?.ipAddress ?? ""
         let (isAdmitted, loser) = state.withLock { state -> (Bool, (any Channel)?) in
-            switch state.places.enter(id, from: address) {
+            switch state.slots.enter(id, from: address) {
             case .full: return (false, nil)
             case .free:
                 state.channels[id] = channel
@@ -56,15 +56,15 @@ package final class ServerConnections: Sendable {
         return true
     }
 
-    /// Notes whether the connection waits for its client, so that it may lose its place.
+    /// Notes whether the connection waits for its client, so that it may lose its slot.
     package func note(_ channel: any Channel, isWaiting: Bool) {
-        state.withLock { $0.places.note(ObjectIdentifier(channel), isWaiting: isWaiting) }
+        state.withLock { $0.slots.note(ObjectIdentifier(channel), isWaiting: isWaiting) }
     }
 
     /// Closes up to `count` connections that wait for their clients; returns how many.
     package func shed(_ count: Int) -> Int {
         let losers = state.withLock { state in
-            state.places.shed(count).compactMap { state.channels.removeValue(forKey: $0) }
+            state.slots.shed(count).compactMap { state.channels.removeValue(forKey: $0) }
         }
         for channel in losers {
             onLoss(.displaced)
@@ -73,7 +73,7 @@ package final class ServerConnections: Sendable {
         return losers.count
     }
 
-    /// Moves a connection that is being answered to `other`, freeing its place here. False if `other` is full.
+    /// Moves a connection that is being answered to `other`, freeing its slot here. False if `other` is full.
     package func transfer(_ channel: any Channel, to other: ServerConnections) -> Bool {
         guard other.admit(channel) else { return false }
         other.note(channel, isWaiting: false)
@@ -83,7 +83,7 @@ package final class ServerConnections: Sendable {
 
     private func forget(_ id: ObjectIdentifier) {
         state.withLock { state in
-            state.places.leave(id)
+            state.slots.leave(id)
             state.channels[id] = nil
         }
     }

@@ -5,7 +5,7 @@
 /// that many. A new connection goes to the thread with the fewest downloads, which are the exchanges for blobs.
 struct ThreadPlacement {
     /// One running exchange.
-    struct Place: Equatable {
+    struct Location: Equatable {
         let thread: Int
         let origin: String
         let isDownload: Bool
@@ -39,7 +39,7 @@ struct ThreadPlacement {
     var threads: Int { loads.count }
 
     /// Places an exchange. `start` is called with the number of a thread that is needed, and returns whether it runs.
-    mutating func begin(_ origin: String, isDownload: Bool, start: (Int) -> Bool) -> Place {
+    mutating func begin(_ origin: String, isDownload: Bool, start: (Int) -> Bool) -> Location {
         if origins[origin] == nil, origins.count >= Self.maxOrigins {
             origins = origins.filter { $0.value.running > 0 }
         }
@@ -59,14 +59,14 @@ struct ThreadPlacement {
         origins[origin] = connections
         loads[thread, default: Load()].exchanges += 1
         if isDownload { loads[thread]?.downloads += 1 }
-        return Place(thread: thread, origin: origin, isDownload: isDownload)
+        return Location(thread: thread, origin: origin, isDownload: isDownload)
     }
 
-    mutating func end(_ place: Place) {
-        loads[place.thread]?.exchanges -= 1
-        if place.isDownload { loads[place.thread]?.downloads -= 1 }
-        origins[place.origin]?.running -= 1
-        origins[place.origin]?.idle.append(place.thread)
+    mutating func end(_ location: Location) {
+        loads[location.thread]?.exchanges -= 1
+        if location.isDownload { loads[location.thread]?.downloads -= 1 }
+        origins[location.origin]?.running -= 1
+        origins[location.origin]?.idle.append(location.thread)
     }
 
     /// Removes a thread and its connections. False if it has exchanges or is the first.

@@ -17,7 +17,7 @@ final class TransferDispatcher: Sendable {
         var placement: ThreadPlacement
         var mailboxes: [Int: Mailbox] = [:]
         var waiting: [UInt64: (submission: Submission, timeout: Task<Void, any Error>)] = [:]
-        var running: [UInt64: (lane: ConnectionBudget.Lane, place: ThreadPlacement.Place)] = [:]
+        var running: [UInt64: (lane: ConnectionBudget.Lane, location: ThreadPlacement.Location)] = [:]
         var isStopped: Bool = false
     }
 
@@ -111,20 +111,20 @@ final class TransferDispatcher: Sendable {
 
     private func place(_ submission: Submission, _ state: inout State) {
         var started: Mailbox?
-        let place: ThreadPlacement.Place = state.placement.begin(
+        let location: ThreadPlacement.Location = state.placement.begin(
             submission.lane.origin, isDownload: submission.request.bufferSize == .blob
         ) { thread in
             // Without another thread the existing ones do the work.
             started = try? TransferLoop.start(thread, self)
             return started != nil
         }
-        if let started { state.mailboxes[place.thread] = started }
-        state.running[submission.id] = (submission.lane, place)
+        if let started { state.mailboxes[location.thread] = started }
+        state.running[submission.id] = (submission.lane, location)
         post(.submit(submission), for: submission.id, state)
     }
 
     private func post(_ command: TransferCommand, for id: UInt64, _ state: State) {
-        if let thread = state.running[id]?.place.thread { state.mailboxes[thread]?.post(command) }
+        if let thread = state.running[id]?.location.thread { state.mailboxes[thread]?.post(command) }
     }
 
     private func withdraw(_ id: UInt64, _ state: inout State) -> Submission? {

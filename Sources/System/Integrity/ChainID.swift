@@ -4,10 +4,10 @@ import ChunkModel
 /// mean equal files, whatever image the layers belong to.
 package enum ChainID {
     /// The chain ID of each layer, from the digests of the layers' archives, lowest first.
-    package static func all(of archives: [Digest]) -> [Digest] {
+    package static func all(of diffIDs: [Digest]) -> [Digest] {
         var chains: [Digest] = []
-        for archive in archives {
-            chains.append(chains.last.map { of(archive, above: $0) } ?? archive)
+        for diffID in diffIDs {
+            chains.append(chains.last.map { of(diffID, above: $0) } ?? diffID)
         }
         return chains
     }

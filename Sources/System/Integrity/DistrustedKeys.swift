@@ -35,14 +35,14 @@ package struct DistrustedKeys: Sendable {
             .contains { $0.count >= 48 && Set($0).count > 8 }
     }
 
-    /// - Parameter key: a `LayerVoucher.keyID`. Nil stands for a key that is not known, and may be any of the list.
+    /// - Parameter key: a `LayerAttestation.keyID`. Nil stands for a key that is not known, and may be any of the list.
     package func excludes(_ key: Digest?) -> Bool {
         guard let keys else { return true }
         return key.map(keys.contains) ?? !keys.isEmpty
     }
 }
 
-extension LayerVoucher {
+extension LayerAttestation {
     /// The SHA-256 of the certificate's SubjectPublicKeyInfo; nil if it is no certificate. A hash of the whole
     /// certificate would not do: anyone can turn the CA's ECDSA signature into another valid one.
     package var keyID: Digest? {

@@ -10,12 +10,12 @@ extension FileList {
     package var layerIDs: [Digest] { archives.map(\.diffID) + contents.map(\.layerID) }
 }
 
-extension LayerVoucher {
+extension LayerAttestation {
     /// The unsigned attestation of a file's chained index. The file's record takes the place of the headers.
     package init(file: FileContent, index: Digest) {
-        self.init(archive: file.layerID, headers: file.layerID, index: index)
+        self.init(diffID: file.layerID, headers: file.layerID, index: index)
     }
 
     /// Whether it attests a file. An archive's headers are compressed, so they never have its digest.
-    package var isOfFile: Bool { archive == headers }
+    package var isOfFile: Bool { diffID == headers }
 }

@@ -1,10 +1,10 @@
 import COpenSSL
 import ChunkModel
 
-extension LayerVoucher {
-    /// Distinguishes the voucher's signer from others: its name, `#`, and a hash of its authority's key identifier. Two
-    /// clusters may give their indexers the same name, and a renewed certificate keeps the ID. Like `claimedSigner`, it
-    /// is no reason to trust the voucher. Nil when the signature is wrong.
+extension LayerAttestation {
+    /// Distinguishes the attestation's signer from others: its name, `#`, and a hash of its authority's key identifier.
+    /// Two clusters may give their indexers the same name, and a renewed certificate keeps the ID. Like
+    /// `claimedSigner`, it is no reason to trust the attestation. Nil when the signature is wrong.
     package var signerID: String? {
         guard let name = claimedSigner else { return nil }
         return name + "#" + SHA256.hash(authorityKeyID ?? certificate).hex.prefix(32)

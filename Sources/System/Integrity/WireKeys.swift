@@ -43,13 +43,13 @@ extension WireID {
         subject("blob", blob.rawBytes + index.rawBytes, key)
     }
 
-    /// The id of an ordinary image in gossip: SHA-256("chunkd whole image 1\0" + manifest digest), or HMAC("chunkd
+    /// The id of an OCI image in gossip: SHA-256("chunkd whole image 1\0" + manifest digest), or HMAC("chunkd
     /// whole image 2\0" + the same digest) under `key` for an image that needed credentials.
-    package static func wholeImage(_ manifest: Digest, key: ManifestKey?) -> WireID {
+    package static func partSet(_ manifest: Digest, key: ManifestKey?) -> WireID {
         subject("whole image", manifest.rawBytes, key)
     }
 
-    /// The id of an ordinary image whose layers are pulled whole, piece by piece. It is made like that of an ordinary
+    /// The id of an OCI image whose layers are pulled whole, piece by piece. It is made like that of an OCI
     /// image, with "chunkd layers".
     package static func layers(_ manifest: Digest, key: ManifestKey?) -> WireID {
         subject("layers", manifest.rawBytes, key)

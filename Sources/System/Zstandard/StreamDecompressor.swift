@@ -1,7 +1,7 @@
 import CZstd
 import Synchronization
 
-/// Decompresses a zstd stream of any number of frames piece by piece, as the layers of ordinary images arrive.
+/// Decompresses a zstd stream of any number of frames piece by piece, as the layers of OCI images arrive.
 ///
 /// Memory is bounded by the window (`maxWindowLog`), output by `limit`. Not thread-safe: each value belongs to one
 /// thread.

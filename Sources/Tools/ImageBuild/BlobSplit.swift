@@ -41,7 +41,7 @@ struct BlobSplit {
         guard ranges.count > 1 else { return tree }
         return ReusePlan.moving(tree) { part in
             let number: Int = ranges.lastIndex { $0.lowerBound <= part.lowerBound } ?? 0
-            return ReusePlan.Place(device: number + 1, offset: part.lowerBound - ranges[number].lowerBound)
+            return ReusePlan.Location(device: number + 1, offset: part.lowerBound - ranges[number].lowerBound)
         }
     }
 }

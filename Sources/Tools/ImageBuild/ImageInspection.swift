@@ -12,7 +12,7 @@ package struct ImageInspection: Equatable, Sendable, Codable {
         package var indexSize: UInt64?
     }
 
-    /// The index that lets nodes mount an ordinary image before its layers have come.
+    /// The index that lets nodes mount an OCI image before its layers have come.
     package struct LazyIndex: Equatable, Sendable, Codable {
         package let artifactDigest: Digest
         /// Creation time, as stated by its creator.
@@ -107,7 +107,7 @@ package struct ImageInspection: Equatable, Sendable, Codable {
     /// Version of docs/internals/formats/image.md; nil when the manifest names none.
     package let version: String?
     /// Whether this is an OCI image or a model. Its layers are then tar archives or files, and `tree` is missing.
-    package var isOrdinary = false
+    package var isOCI = false
     package let config: Config
     package var layers: [Layer]
     package let blobs: [Blob]
@@ -121,4 +121,10 @@ package struct ImageInspection: Equatable, Sendable, Codable {
     package var rawSize: UInt64 { blobs.reduce(0) { $0 + $1.rawSize } }
     /// Bytes of all layers as stored.
     package var storedSize: UInt64 { layers.reduce(0) { $0 + $1.size } }
+
+    enum CodingKeys: String, CodingKey {
+        case reference, manifestDigest, version
+        case isOCI = "isOrdinary"
+        case config, layers, blobs, tree, lazyIndex, model
+    }
 }

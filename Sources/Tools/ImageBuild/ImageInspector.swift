@@ -4,7 +4,7 @@ import OCISpec
 import RegistryClient
 
 /// Reads the description of an image and checks that its parts agree: manifest, config, bootstrap, chunk indexes and
-/// seek tables. Of the blobs, only the seek tables are read. Of an ordinary image, only manifest and config are read.
+/// seek tables. Of the blobs, only the seek tables are read. Of an OCI image, only manifest and config are read.
 /// Safe from any thread.
 package struct ImageInspector: Sendable {
     private let registry: RegistryClient?
@@ -35,7 +35,7 @@ package struct ImageInspector: Sendable {
             return result
         }
         if manifest.artifactType == nil, MediaTypes.layerCompression(manifest.layers.first?.mediaType ?? "") != nil {
-            return try await ordinary(manifest, descriptor.digest, reader, name)
+            return try await oci(manifest, descriptor.digest, reader, name)
         }
         let image: ChunkdImage = try ImageBuildError.wrapping(.badSource, name) {
             try ChunkdImage(manifest: manifest, bytes: bytes)
@@ -55,26 +55,26 @@ package struct ImageInspector: Sendable {
             blobs: blobs, tree: tree)
     }
 
-    private func ordinary(
+    private func oci(
         _ manifest: Manifest, _ digest: Digest, _ reader: any ImageReader, _ name: String
     ) async throws -> ImageInspection {
         let bytes = try await reader.content(manifest.config, limit: OCILimits.maxConfigSize)
-        let image: OrdinaryImage = try ImageBuildError.wrapping(.badSource, name) {
-            try OrdinaryImage(manifest: manifest, config: bytes)
+        let image: OCIImage = try ImageBuildError.wrapping(.badSource, name) {
+            try OCIImage(manifest: manifest, config: bytes)
         }
         return Self.summary(of: image, try ImageConfig(bytes), digest, name)
     }
 
     private static func summary(
-        of image: OrdinaryImage, _ config: ImageConfig, _ digest: Digest, _ name: String
+        of image: OCIImage, _ config: ImageConfig, _ digest: Digest, _ name: String
     ) -> ImageInspection {
         ImageInspection(
-            reference: name, manifestDigest: digest, version: nil, isOrdinary: true,
+            reference: name, manifestDigest: digest, version: nil, isOCI: true,
             config: Self.summary(of: config, image.config.digest),
             layers: image.layers.map {
                 .init(
                     mediaType: $0.descriptor.mediaType, digest: $0.descriptor.digest, size: $0.descriptor.size,
-                    archiveDigest: $0.archive)
+                    archiveDigest: $0.diffID)
             }, blobs: [], tree: nil)
     }
 

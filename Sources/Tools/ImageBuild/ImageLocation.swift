@@ -6,7 +6,7 @@ package enum ImageSource: Equatable, Sendable, CustomStringConvertible {
     case directory(String)
     /// An OCI image layout directory; without a tag it must hold exactly one image.
     case layout(path: String, tag: String?)
-    /// An ordinary image in a registry.
+    /// An OCI image in a registry.
     case registry(Reference)
 
     /// Parses SRC of the command line: `oci:PATH[:TAG]`; a path that starts with `/`, `./` or `../`, or is `.` or `..`;

@@ -29,7 +29,7 @@ extension ImageReader {
 
     /// The model or artifact that a manifest describes; nil for a container image or a native image. Throws for
     /// any other kind of artifact.
-    package func model(_ manifest: Manifest, bytes: [UInt8], named name: String) async throws -> OrdinaryImage? {
+    package func model(_ manifest: Manifest, bytes: [UInt8], named name: String) async throws -> OCIImage? {
         guard FileList.isModel(manifest: bytes) else {
             guard let reason: String = manifest.reasonItIsNoImage else { return nil }
             throw ImageBuildError(.badSource, "\(name): \(reason)")
@@ -38,7 +38,7 @@ extension ImageReader {
             FileList.needsConfig(manifest: bytes)
             ? try await content(manifest.config, limit: OCILimits.maxConfigSize) : []
         return try ImageBuildError.wrapping(.badSource, name) {
-            try OrdinaryImage(manifest: manifest, bytes: bytes, config: config)
+            try OCIImage(manifest: manifest, bytes: bytes, config: config)
         }
     }
 }

@@ -13,7 +13,7 @@ struct ReusePlan {
     static let maxBlobs = 8
 
     /// A place on a device of the new image.
-    struct Place: Equatable {
+    struct Location: Equatable {
         /// From 1. The devices are the kept blobs, followed by those with the fresh chunks.
         let device: Int
         let offset: UInt64
@@ -23,7 +23,7 @@ struct ReusePlan {
     let kept: [Int]
     /// Ranges of the new data that must be stored, one per chunk, ascending, for each new blob.
     let fresh: [[Range<UInt64>]]
-    private let places: [Range<UInt64>: Place]
+    private let locations: [Range<UInt64>: Location]
 
     /// - Parameters:
     ///   - data: the chunks of the new data.
@@ -37,15 +37,15 @@ struct ReusePlan {
         let wanted = Set((0..<data.count).map { data[$0].digest })
         let blobs = earlier.map { KnownBlob($0, wanted) }
         var kept = Array(earlier.indices)
-        func place(_ part: Range<UInt64>) -> Place? {
+        func place(_ part: Range<UInt64>) -> Location? {
             for (number, blob) in kept.enumerated() {
                 if let offset = blobs[blob].offset(of: part, in: data) {
-                    return Place(device: number + 1, offset: offset)
+                    return Location(device: number + 1, offset: offset)
                 }
             }
             return nil
         }
-        var found: [Place?] = []
+        var found: [Location?] = []
         var groups: [Group] = []
         while true {
             found = parts.map(place)
@@ -63,8 +63,8 @@ struct ReusePlan {
         }
         self.kept = kept
         fresh = groups.map { $0.chunks.map { data[$0].range } }
-        var places: [Range<UInt64>: Place] = [:]
-        for (part, known) in zip(parts, found) { places[part] = known }
+        var locations: [Range<UInt64>: Location] = [:]
+        for (part, known) in zip(parts, found) { locations[part] = known }
         var new: [KnownBlob] = []
         for group in groups {
             // Offsets of the fresh chunks in their blob, by their numbers in `data`.
@@ -80,13 +80,13 @@ struct ReusePlan {
             for part in group.parts {
                 let first = data.chunks(covering: part).lowerBound
                 let own = starts[first].map { $0 + part.lowerBound - data[first].range.lowerBound }
-                let known: Place? = new.indices.lazy.compactMap { [new, kept] number in
-                    new[number].offset(of: part, in: data).map { Place(device: kept.count + number + 1, offset: $0) }
+                let known: Location? = new.indices.lazy.compactMap { [new, kept] number in
+                    new[number].offset(of: part, in: data).map { Location(device: kept.count + number + 1, offset: $0) }
                 }.first
-                places[part] = known ?? own.map { Place(device: kept.count + new.count, offset: $0) }
+                locations[part] = known ?? own.map { Location(device: kept.count + new.count, offset: $0) }
             }
         }
-        self.places = places
+        self.locations = locations
     }
 
     /// The content of one new blob.
@@ -144,15 +144,15 @@ struct ReusePlan {
     }
 
     /// The tree with its data at the planned places.
-    func placed(_ tree: FileTree) -> FileTree { Self.moving(tree) { places[$0] } }
+    func placed(_ tree: FileTree) -> FileTree { Self.moving(tree) { locations[$0] } }
 
     /// The tree with each part of its files at another place.
-    static func moving(_ tree: FileTree, to places: (Range<UInt64>) -> Place?) -> FileTree {
+    static func moving(_ tree: FileTree, to locations: (Range<UInt64>) -> Location?) -> FileTree {
         var tree = tree
         tree.replaceExtents { size, extents in
             var out: [FileTree.Extent] = []
             for var part in extents.flatMap({ Self.parts(of: $0, size) }) {
-                guard let place = places(Self.range(part)) else { preconditionFailure("a part without a place") }
+                guard let place = locations(Self.range(part)) else { preconditionFailure("a part without a place") }
                 part.device = UInt16(place.device)
                 part.block = UInt32(place.offset / UInt64(Limits.blockSize))
                 if let last = out.last, last.device == part.device, last.block + last.count == part.block,
@@ -172,7 +172,7 @@ struct ReusePlan {
 /// A blob in which data is found by its chunks.
 private struct KnownBlob {
     /// Maximum number of places that are tried per part. Runs of zeros have thousands.
-    private static let maxPlaces = 64
+    private static let maxLocations = 64
 
     private let index: ChunkIndex
     /// Numbers of the blob's chunks, by digest.
@@ -182,7 +182,7 @@ private struct KnownBlob {
         self.index = index
         for number in 0..<index.count where wanted.contains(index[number].digest) {
             let digest = index[number].digest
-            if numbers[digest, default: []].count < Self.maxPlaces { numbers[digest, default: []].append(number) }
+            if numbers[digest, default: []].count < Self.maxLocations { numbers[digest, default: []].append(number) }
         }
     }
 
@@ -198,8 +198,8 @@ private struct KnownBlob {
         }
         // In an image of the same tree each chunk has the same number, so try that place first.
         if let offset = offset(run.lowerBound) { return offset }
-        let places = run.map { numbers[data[$0].digest] ?? [] }
-        guard let rarest = places.indices.min(by: { places[$0].count < places[$1].count }) else { return nil }
-        return places[rarest].lazy.compactMap { offset($0 - rarest) }.first
+        let locations = run.map { numbers[data[$0].digest] ?? [] }
+        guard let rarest = locations.indices.min(by: { locations[$0].count < locations[$1].count }) else { return nil }
+        return locations[rarest].lazy.compactMap { offset($0 - rarest) }.first
     }
 }

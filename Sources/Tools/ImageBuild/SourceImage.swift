@@ -7,7 +7,7 @@ import LinuxSystem
 import OCISpec
 import Zstandard
 
-/// An ordinary image as a source: its config, and its layers in their order.
+/// An OCI image as a source: its config, and its layers in their order.
 struct SourceImage: Sendable {
     private struct Layer: Sendable {
         let descriptor: Descriptor
@@ -142,7 +142,7 @@ struct SourceImage: Sendable {
             var blob = try packer.pack(to: target) { add in
                 try read(layer, path) { try add(Array($0)[...]) }
             }
-            // Other chunks are not those of the ordinary image, so its name would gain nothing.
+            // Other chunks are not those of the OCI image, so its name would gain nothing.
             if packer.options.chunking == .standard { blob?.description.layer = layer.diffID }
             if let blob { blobs.append(earlier.first { $0.index == blob.index } ?? blob) }
         }

@@ -17,17 +17,17 @@ import Zstandard
     private static func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }
 
     private static func key(
-        host: String = "r.example", stored: String = "gzip", archive: String = "tar", sample: UInt8 = 1
+        host: String = "r.example", stored: String = "gzip", diffID: String = "tar", sample: UInt8 = 1
     ) -> LayerKey {
-        let layer = OCISpec.OrdinaryImage.Layer(
+        let layer = OCISpec.OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: digest(stored), size: 9000), compression: .gzip,
-            archive: digest(archive))
+            diffID: digest(diffID))
         return LayerKey(host: host, layer, sample: [UInt8](repeating: sample, count: 4096))
     }
 
     @Test func aKeyDependsOnTheHostBothDigestsAndTheEndOfTheLayer() {
         let keys = [
-            Self.key(), Self.key(host: "t.example"), Self.key(stored: "x"), Self.key(archive: "x"), Self.key(sample: 2),
+            Self.key(), Self.key(host: "t.example"), Self.key(stored: "x"), Self.key(diffID: "x"), Self.key(sample: 2),
         ]
         #expect(Set(keys).count == keys.count && keys[0] == Self.key())
         #expect(LayerKey.sampleRange(ofSize: 9000) == 4904..<9000 && LayerKey.sampleRange(ofSize: 10) == 0..<10)
@@ -62,14 +62,14 @@ import Zstandard
         try splitter.finish { device += $0 }
         let compressed = try headers.withUnsafeBytes { try FrameCompressor().compress($0) }
         let assembler = try ArchiveAssembler(headers: compressed)
-        var (archive, rest) = ([UInt8](), device[...])
+        var (diffID, rest) = ([UInt8](), device[...])
         while true {
-            if try assembler.next(piece, { archive += $0 }) > 0 { continue }
+            if try assembler.next(piece, { diffID += $0 }) > 0 { continue }
             if rest.isEmpty { break }
             assembler.add(Array(rest.prefix(piece)))
             rest = rest.dropFirst(piece)
         }
-        #expect(archive == layer.whole)
+        #expect(diffID == layer.whole)
         #expect(try ArchiveAssembler.size(headers: compressed) == layer.whole.count)
     }
 
@@ -111,9 +111,9 @@ import Zstandard
     }
 
     @Test func aZstdLayerIsStreamedOnlyWithinTheReadDeadline() {
-        let layer = OCISpec.OrdinaryImage.Layer(
+        let layer = OCISpec.OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: Self.digest("zstd"), size: 5 << 30), compression: .zstd,
-            archive: Self.digest("tar"))
+            diffID: Self.digest("tar"))
         #expect(!layer.mayBeLazy && layer.isStreamed(within: .seconds(600)) && !layer.isStreamed(within: .seconds(599)))
     }
 }

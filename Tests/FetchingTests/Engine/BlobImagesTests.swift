@@ -95,7 +95,7 @@ import Testing
     }
 
     @Test func otherPlacesOfOneArchiveAreNoContradiction() throws {
-        let (one, other) = (try description(image: 0, in: [0]), try description(image: 1, in: [1]).withoutPlaces)
+        let (one, other) = (try description(image: 0, in: [0]), try description(image: 1, in: [1]).withoutCheckpoints)
         #expect(!one.layout.storesAlike(other.layout) && one.agrees(with: other))
     }
 
@@ -125,8 +125,8 @@ import Testing
                 if all[at].repositories.contains(where: \.isProven) { all[at].repositories.removeAll { !$0.isProven } }
             case 2:
                 let isUsed = Bool.random(using: &random)
-                images.usePlaces(isUsed, in: given.manifest)
-                if let at { all[at].usesPlaces = isUsed }
+                images.useCheckpoints(isUsed, in: given.manifest)
+                if let at { all[at].usesCheckpoints = isUsed }
             default:
                 let numbers = [1, 2, 3].shuffled(using: &random).prefix(Int.random(in: 1...2, using: &random))
                 let repositories = numbers.map {
@@ -145,7 +145,7 @@ import Testing
     }
 
     private static func sources(of images: [BlobImages.Image]) -> [(origin: BlobOrigin, manifest: Digest?)] {
-        func rank(_ image: BlobImages.Image) -> Int { (image.isMounted ? 0 : 2) + (image.usesPlaces ? 0 : 1) }
+        func rank(_ image: BlobImages.Image) -> Int { (image.isMounted ? 0 : 2) + (image.usesCheckpoints ? 0 : 1) }
         var seen: Set<Origin> = []
         return images.flatMap(\.repositories).map(\.origin).filter { seen.insert($0).inserted }.map { origin in
             let naming = images.filter { $0.repositories.contains { $0.origin == origin } }
@@ -153,7 +153,7 @@ import Testing
             let best = (proven.isEmpty ? naming : proven).min { rank($0) < rank($1) }
             let entry = BlobOrigin(
                 origin, isMounted: naming.contains(where: \.isMounted), isProven: !proven.isEmpty,
-                isStream: best?.usesPlaces == false)
+                isStream: best?.usesCheckpoints == false)
             return (entry, best?.manifest)
         }
     }

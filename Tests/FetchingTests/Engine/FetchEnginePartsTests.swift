@@ -142,8 +142,8 @@ import Zstandard
         let scratch = try TemporaryDirectory()
         let locator = ChunkLocator(catalogue: try Catalogue(path: scratch.path + "/db"), peers: nil, metrics: metrics)
         let (wanted, absent, resident) = (try addBlob(1), try addBlob(2), try addBlob(3, resident: 1))
-        let places = [wanted, absent, resident].map { ChunkPlace(blob: book[$0].key, chunk: 0) }
-        let located = locator.sources(for: [(ChunkKey(wanted, 0), places)], book, scheduler)
+        let locations = [wanted, absent, resident].map { ChunkLocation(blob: book[$0].key, chunk: 0) }
+        let located = locator.sources(for: [(ChunkKey(wanted, 0), locations)], book, scheduler)
         #expect(located.map(\.sources) == [[.local(ChunkKey(resident, 0)), .registry]])
     }
 
@@ -165,7 +165,7 @@ import Zstandard
         let request = SourceRequest(
             plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
         let source = FixedSource(
-            bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesPlaces: false),
+            bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesCheckpoints: false),
             isThrottled: true)
         let started = [FixedSource(), source].map { runner.start(request, from: $0, to: gate, handle: 1, now: .zero) }
         #expect(started == [false, true])
@@ -178,7 +178,7 @@ import Zstandard
             return
         }
         #expect(at.chunk == 2 && arena.slot(slot).allSatisfy { $0 == 9 })
-        #expect(end.usesPlaces == false)
+        #expect(end.usesCheckpoints == false)
         let events = runner.measurements(now: .seconds(10))
         #expect(events.first == .throttled(range: 7))
         guard case .progress(let samples)? = events.last else {

@@ -75,7 +75,7 @@ private struct IndexerHistory {
             let ids = offered.intersection(decoded(FileIndexProtocol.Lookup.self, request).ids)
             for file in decoded([FileIndexProtocol.IndexedFile].self, answer) {
                 require(ids.contains(file.id), "the index of another file")
-                require(LayerVoucher(decoding: Array(file.voucher.utf8)) != nil, "a malformed voucher")
+                require(LayerAttestation(decoding: Array(file.attestation.utf8)) != nil, "a malformed voucher")
             }
         case IndexProtocol.offerPath:
             let offer = decoded(IndexProtocol.Offer.self, request)
@@ -123,7 +123,7 @@ private struct CannedIndexer: IndexerConnection {
     let digest = required("a digest") { Digest(hex: String(repeating: "1", count: 64)) }
     let reference = required("a reference") { try Reference("r.example/a@\(digest)") }
     let descriptor = Descriptor(mediaType: "", digest: digest, size: 100)
-    let layer = OrdinaryImage.Layer(descriptor: descriptor, compression: .none, archive: digest)
+    let layer = OCIImage.Layer(descriptor: descriptor, compression: .none, diffID: digest)
     let part = try? await client.part(descriptor, of: digest, in: digest, limit: 100)
     require(part == nil, "a part with another digest")
     if let index = try? await client.index(of: digest, layers: [layer]) {
@@ -138,8 +138,8 @@ private struct CannedIndexer: IndexerConnection {
         require(answer.states.count == 1, "\(answer.states.count) states for one file")
     }
     for file in (try? await client.files([digest])) ?? [] {
-        require(file.parts.size >= file.parts.voucher.size, "the sizes of the parts overflow")
-        _ = LayerVoucher(decoding: Array(file.voucher.utf8))
+        require(file.parts.size >= file.parts.attestation.size, "the sizes of the parts overflow")
+        _ = LayerAttestation(decoding: Array(file.attestation.utf8))
     }
     _ = roundTripped([FileIndexProtocol.IndexedFile].self, bytes)
 }

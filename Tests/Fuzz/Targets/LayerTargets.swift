@@ -4,24 +4,24 @@ import ImageFormat
 let layerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "layer-headers", run: fuzzLayerHeaders),
     FuzzTarget(name: "layer-archive", run: fuzzLayerArchive),
-    FuzzTarget(name: "layer-places", run: fuzzLayerPlaces),
-    FuzzTarget(name: "layer-voucher", run: fuzzLayerVoucher),
+    FuzzTarget(name: "layer-places", run: fuzzGzipCheckpoints),
+    FuzzTarget(name: "layer-voucher", run: fuzzLayerAttestation),
     FuzzTarget(name: "pack-table", run: fuzzPackTable),
 ]
 
-/// Places that are taken lead to one place for every chunk, and to stops in order.
-@Sendable private func fuzzLayerPlaces(_ bytes: [UInt8]) {
-    guard let places = LayerPlaces(decoding: bytes) else { return }
+/// Checkpoints that are taken lead to one checkpoint for every chunk, and to stops in order.
+@Sendable private func fuzzGzipCheckpoints(_ bytes: [UInt8]) {
+    guard let checkpoints = GzipCheckpoints(decoding: bytes) else { return }
     for chunk in [0, 1, 1000, Int(UInt32.max)] {
-        require(places.place(of: chunk).chunk <= chunk, "a place behind its chunk")
-        require(places.stops(in: chunk..<chunk + 10).allSatisfy { $0.chunk > chunk }, "a stop before its chunk")
+        require(checkpoints.checkpoint(of: chunk).chunk <= chunk, "a place behind its chunk")
+        require(checkpoints.stops(in: chunk..<chunk + 10).allSatisfy { $0.chunk > chunk }, "a stop before its chunk")
     }
 }
 
-/// A voucher that is taken is written as it was read.
-@Sendable private func fuzzLayerVoucher(_ bytes: [UInt8]) {
-    guard let voucher = LayerVoucher(decoding: bytes) else { return }
-    require(voucher.encoded() == bytes, "another voucher")
+/// An attestation that is taken is written as it was read.
+@Sendable private func fuzzLayerAttestation(_ bytes: [UInt8]) {
+    guard let attestation = LayerAttestation(decoding: bytes) else { return }
+    require(attestation.encoded() == bytes, "another voucher")
 }
 
 /// The parts of a table that is taken fill their pack. The first byte is the pack's size.

@@ -62,16 +62,16 @@ import Testing
         #expect(blob.resident.count == 3)
         let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [0, 2])
-        #expect(!again.isGraduated)
+        #expect(!again.isFullyCached)
     }
 
     @Test func aCompleteBlobSaysSoOnceAndStaysComplete() throws {
         let blob = try #require(try add(to: open()).blobs.first)
         for number in 0..<5 { try write(number, to: blob) }
-        #expect(try blob.sync() == .graduated)
+        #expect(try blob.sync() == .fullyCached)
         #expect(try blob.sync() == .clean)
         let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
-        #expect(again.isGraduated)
+        #expect(again.isFullyCached)
         #expect(try again.data.contents(limit: 1 << 20).starts(with: chunks.flatMap { $0 }))
     }
 
@@ -167,7 +167,7 @@ import Testing
         let image = try add(to: open())
         let blob = try #require(image.blobs.first)
         for number in 0..<5 { try write(number, to: blob) }
-        #expect(try blob.sync() == .graduated)
+        #expect(try blob.sync() == .fullyCached)
         // The file is exchanged for an empty one of the same size; the map still says that all is here.
         let data = try File(path: blob.path + ".new", flags: O_RDWR | O_CREAT)
         try data.truncate(to: try blob.data.size())
@@ -176,11 +176,11 @@ import Testing
         let again = try #require(try open().images.image(image.digest).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [1])
         #expect(again.missingChunks == 4)
-        #expect(!again.isGraduated)
+        #expect(!again.isFullyCached)
         // And it can be filled and complete again.
         for number in [0, 2, 3, 4] { try write(number, to: again) }
-        #expect(try again.sync() == .graduated)
-        #expect(try #require(try open().images.image(image.digest).blobs.first).isGraduated)
+        #expect(try again.sync() == .fullyCached)
+        #expect(try #require(try open().images.image(image.digest).blobs.first).isFullyCached)
     }
 
     @Test func aKeptFileThatIsNotTheOneInPlaceIsNotUsed() throws {

@@ -43,16 +43,16 @@ extension ChunkStoreTests {
     @Test func aDiscardedChunkIsAbsentAtOnceAndAfterARestart() throws {
         let blob = try #require(try add(to: open()).blobs.first)
         for number in 0..<5 { try write(number, to: blob) }
-        #expect(try blob.sync() == .graduated)
+        #expect(try blob.sync() == .fullyCached)
         blob.discard([2])
-        #expect(!blob.resident.contains(2) && !blob.isGraduated)
+        #expect(!blob.resident.contains(2) && !blob.isFullyCached)
         // Readers may be about to read: the bytes stay.
         #expect(try blob.data.bytes(at: 2 * 8192, count: 8192) == chunks[2])
         #expect(try blob.sync() == .synced)
         let again = try #require(try open().images.image(SHA256.hash(manifest)).blobs.first)
         #expect((0..<5).filter { again.resident.contains($0) } == [0, 1, 3, 4])
         try write(2, to: again)
-        #expect(try again.sync() == .graduated)
+        #expect(try again.sync() == .fullyCached)
     }
 
     @Test func aDiscardedChunkIsOffTheMapOnDiskBeforeItsNewBytesAreWritten() throws {

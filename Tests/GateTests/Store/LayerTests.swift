@@ -7,7 +7,7 @@ import Testing
 
 @testable import Gate
 
-/// Layers of ordinary images in the store, on a real file system.
+/// Layers of OCI images in the store, on a real file system.
 @Suite struct LayerTests {
     /// What may be wrong after a power cut, or on a disk that rots.
     enum Damage: String, CaseIterable {
@@ -132,9 +132,9 @@ import Testing
     @Test func anImageThatCannotBeLoadedHidesNoOther() throws {
         let store = try open()
         let missing: Digest = try write(to: store).key.index
-        let parts = OrdinaryParts(
+        let parts = OCIImageRecord(
             snapshot: layer, chain: layer, bootstrap: SHA256.hash(archive), layer: try store.layers.layer(layer))
-        let image = try store.images.addOrdinary(parts, manifest: [], bootstrap: archive)
+        let image = try store.images.addOCIImage(parts, manifest: [], bootstrap: archive)
         #expect(store.images.loadable(among: [missing, image.digest]).map(\.digest) == [image.digest])
     }
 

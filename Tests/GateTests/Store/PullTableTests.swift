@@ -9,7 +9,7 @@ import Testing
 struct PullTableTests {
     private static func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }
     private static func layer(_ name: String) -> PullTable.Layer {
-        PullTable.Layer(chain: digest("chain " + name), archive: digest(name))
+        PullTable.Layer(chain: digest("chain " + name), diffID: digest(name))
     }
 
     private let first = digest("first")
@@ -21,18 +21,18 @@ struct PullTableTests {
 
     private func pull(_ manifest: Digest, _ layers: [PullTable.Layer], in table: inout PullTable) {
         table.begin(manifest, layers, until: end)
-        for layer in layers { table.add(fileSystem: layer.archive, of: layer.chain) }
+        for layer in layers { table.add(fileSystem: layer.diffID, of: layer.chain) }
         table.end(manifest)
     }
 
     @Test func aPendingPullKeepsAllItsLayersUntilItsLastSnapshotOrItsTimeout() {
         var table = PullTable()
         table.begin(first, [base, one], until: end)
-        #expect(table.pendingLayers == [base.archive, one.archive] && table.layersInUse(of: first) == [base, one])
+        #expect(table.pendingLayers == [base.diffID, one.diffID] && table.layersInUse(of: first) == [base, one])
         #expect(
             table.ended(at: Monotonic(nanoseconds: 99)) == [] && table.ended(at: Monotonic(nanoseconds: 101)) == [first]
         )
-        table.add(fileSystem: one.archive, of: one.chain)
+        table.add(fileSystem: one.diffID, of: one.chain)
         #expect(table.ended(at: Monotonic(nanoseconds: 99)) == [first])
         table.end(first)
         #expect(table.pendingLayers == [] && table.layersInUse(of: first) == [one], "containerd unpacked the base")
@@ -42,12 +42,12 @@ struct PullTableTests {
         var table = PullTable()
         pull(first, [base, one], in: &table)
         pull(second, [base, two], in: &table)
-        table.remove(fileSystem: one.archive, of: one.chain)
+        table.remove(fileSystem: one.diffID, of: one.chain)
         #expect(!table.isNeeded(first) && table.isNeeded(second))
         table.forget(first)
-        table.remove(fileSystem: two.archive, of: two.chain)
+        table.remove(fileSystem: two.diffID, of: two.chain)
         #expect(table.isNeeded(second) && table.layersInUse(of: second) == [base])
-        table.remove(fileSystem: base.archive, of: base.chain)
+        table.remove(fileSystem: base.diffID, of: base.chain)
         #expect(!table.isNeeded(second))
         table.forget(second)
         #expect(table.count == 0 && table.manifests(listing: base.chain) == [])

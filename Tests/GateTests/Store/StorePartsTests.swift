@@ -38,14 +38,14 @@ import Testing
         #expect(!Directory.exists(staged))
     }
 
-    @Test func aFalseLayerAndItsIndexerAreKnownToTheNextProcess() throws {
+    @Test func anInvalidLayerAndItsIndexerAreKnownToTheNextProcess() throws {
         try Directory.create(directory.layer(digest).path, mode: 0o700)
         try StoreFiles.writeNew(directory.layer(digest).path + "/voucher", Array("indexer".utf8))
         let trust = LayerTrust(directory)
-        #expect(trust.isVouched(digest) && trust.indexer(of: digest) == "indexer" && !trust.isFalse(digest))
+        #expect(trust.isAttested(digest) && trust.indexer(of: digest) == "indexer" && !trust.isInvalid(digest))
         try trust.distrust("indexer", for: digest)
         let next = LayerTrust(directory)
-        #expect(next.isFalse(digest) && next.distrusts("indexer") && !next.distrusts("another"))
+        #expect(next.isInvalid(digest) && next.distrusts("indexer") && !next.distrusts("another"))
     }
 
     @Test func aManifestWithAnotherDigestIsRefused() throws {

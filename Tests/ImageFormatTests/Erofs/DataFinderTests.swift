@@ -51,10 +51,11 @@ struct DataFinderTests {
         }
         let image = try BootstrapWriter.write(tree, devices: [.init(size: 4096), .init(size: 12 * 4096)])
         func owners(_ blocks: [(Int, Range<UInt64>)], maxInodes: Int = 10) throws -> [String] {
-            let places = blocks.map {
-                DataOwner.Place(device: $0, range: $1.lowerBound * 4096..<$1.upperBound * 4096)
+            let locations = blocks.map {
+                DataOwner.Location(device: $0, range: $1.lowerBound * 4096..<$1.upperBound * 4096)
             }
-            return try image.withUnsafeBytes { try DataOwner.find($0, places: places, maxInodes: maxInodes) }.map {
+            return try image.withUnsafeBytes { try DataOwner.find($0, locations: locations, maxInodes: maxInodes) }.map
+            {
                 $0.map { "\(String(decoding: $0.path, as: UTF8.self)) \($0.size / 4096) of \($0.files)" } ?? "none"
             }
         }

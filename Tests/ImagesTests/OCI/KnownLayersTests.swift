@@ -24,12 +24,12 @@ import Testing
             "parts":{"voucher":\(part),"headers":\(part),"places":\(part)}}]}
             """
         let stored = try OCIJSON.decode(IndexDocument.self, from: Array(text.utf8))
-        func offered() -> Digest? { stored.withPlaces(in: content).layers[0].parts.places?.digest }
+        func offered() -> Digest? { stored.withCheckpoints(in: content).layers[0].parts.checkpoints?.digest }
         #expect(offered() == nil)
-        let own = try #require(LayerPlaces.file(.init(), chunks: [0..<4096], files: [], size: 2048))
-        try content.write(.places, stored.layers[0].pair.id, own)
+        let own = try #require(GzipCheckpoints.file(.init(), chunks: [0..<4096], files: [], size: 2048))
+        try content.write(.checkpoints, stored.layers[0].pair.id, own)
         #expect(offered() == SHA256.hash(own))
-        try content.write(.places, stored.layers[0].pair.id, [0])
+        try content.write(.checkpoints, stored.layers[0].pair.id, [0])
         #expect(offered() == nil)
     }
 
@@ -43,16 +43,16 @@ import Testing
             pipeline: FetchPipeline(), logger: Logger(label: "test"))
         let disk = try WorkQueue("test", threads: 1)
         let pair = LayerPair(stored: SHA256.hash([1]), content: SHA256.hash([2]))
-        let checkpoints = try #require(LayerPlaces.file(.init(), chunks: [0..<4096], files: [], size: 2048))
+        let checkpoints = try #require(GzipCheckpoints.file(.init(), chunks: [0..<4096], files: [], size: 2048))
 
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
-        try await layers.add(places: checkpoints, of: pair)
-        #expect(await layers.places(of: pair) != nil)
-        content.removePlaces(of: pair)
-        #expect(await !layers.hasStoredPlaces(of: pair))
-        try await layers.add(places: checkpoints, of: pair)
+        try await layers.add(checkpoints: checkpoints, of: pair)
+        #expect(await layers.checkpoints(of: pair) != nil)
+        content.removeCheckpoints(of: pair)
+        #expect(await !layers.hasStoredCheckpoints(of: pair))
+        try await layers.add(checkpoints: checkpoints, of: pair)
 
         let restarted = KnownLayers(gate: gate, content: content, disk: disk)
-        #expect(await restarted.places(of: pair) != nil)
+        #expect(await restarted.checkpoints(of: pair) != nil)
     }
 }

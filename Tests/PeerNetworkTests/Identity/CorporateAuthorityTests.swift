@@ -94,14 +94,14 @@ private struct OpenSSL {
     /// The indexer that chunkgate and `chunkctl` find in an attestation which was signed with this chain.
     private func signer(_ openssl: OpenSSL, _ chain: [String], root: String) throws -> String? {
         let files = try openssl.files(chain, bundle: [root])
-        guard let certificate = LayerVoucher.certificate(inPEM: TestAuthority.read(files.certificate)) else {
+        guard let certificate = LayerAttestation.certificate(inPEM: TestAuthority.read(files.certificate)) else {
             return nil
         }
-        let signed = LayerVoucher(archive: SHA256.hash([1]), headers: SHA256.hash([2]), index: nil)
+        let signed = LayerAttestation(diffID: SHA256.hash([1]), headers: SHA256.hash([2]), index: nil)
             .signed(by: certificate, key: TestAuthority.read(files.key))
-        let voucher = try #require(LayerVoucher(decoding: signed?.encoded() ?? []))
-        #expect(voucher.claimedSigner != nil && voucher.keyID != nil)
-        return VoucherAuthorities(pem: TestAuthority.read(files.bundle)).signer(of: voucher)
+        let attestation = try #require(LayerAttestation(decoding: signed?.encoded() ?? []))
+        #expect(attestation.claimedSigner != nil && attestation.keyID != nil)
+        return AttestationAuthorities(pem: TestAuthority.read(files.bundle)).signer(of: attestation)
     }
 
     @Test(arguments: [

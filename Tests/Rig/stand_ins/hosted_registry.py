@@ -85,7 +85,7 @@ class Profile:
     # Redirects every request to the outer port, which issues its own tokens: to anyone, or for this password.
     forwards: bool = False
     outer_password: str = ""
-    # Ordinary images that exist from the start, with the tag 1: a repository, and the directory that is its one layer.
+    # OCI images that exist from the start, with the tag 1: a repository, and the directory that is its one layer.
     images: dict[str, str] = dataclasses.field(default_factory=dict)
 
 

@@ -1,4 +1,4 @@
-/// A registry in memory that generates ordinary images, records its requests, and treats artifacts as hosted registries
+/// A registry in memory that generates OCI images, records its requests, and treats artifacts as hosted registries
 /// do.
 package final class IndexRegistry: Sendable {
     package enum Trait: String, Sendable, CaseIterable {

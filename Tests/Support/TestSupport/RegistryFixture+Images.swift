@@ -1,7 +1,7 @@
 extension RegistryFixture {
-    /// Pushes an ordinary image: a tree as /data, and a file that a later layer hides. Only for a registry over plain
+    /// Pushes an OCI image: a tree as /data, and a file that a later layer hides. Only for a registry over plain
     /// HTTP.
-    package func pushOrdinaryImage(of tree: String, to reference: String) throws {
+    package func pushOCIImage(of tree: String, to reference: String) throws {
         let scratch = try ScratchDirectory("ordinary-image")
         let script = """
             cd "$1"

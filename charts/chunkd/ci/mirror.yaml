@@ -1,4 +1,4 @@
-# Ordinary images through chunkd.
+# OCI images through chunkd.
 hostNetwork: true
 chunkd:
   mirror: {enabled: true, registries: "docker.io,registry.example:5000"}

@@ -6,7 +6,7 @@ extension GateProtocol {
             listBlocked
         // 19 and 20 were `keepListener` and `keptListener`, from the time when chunkd served containerd itself.
         case snapshotterHello = 21
-        case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOrdinary, layerIndex,
+        case keepPorts, makeSnapshotInNamespace, beginLayer, appendLayer, endLayer, openOCIImage, layerIndex,
             layerHeaders, offerLayer
         // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
         case removeLayers = 33
@@ -119,8 +119,8 @@ extension GateProtocol {
             out = header(.appendLayer, number, layer)
             out.integer(count)
         case .endLayer(let layer): out = header(.endLayer, number, layer)
-        case .openOrdinary(let manifest, let mount):
-            out = header(.openOrdinary, number, manifest)
+        case .openOCIImage(let manifest, let mount):
+            out = header(.openOCIImage, number, manifest)
             out.integer(UInt32(mount ? 1 : 0))
         case .layerIndex(let layer): out = header(.layerIndex, number, layer)
         case .layerHeaders(let layer): out = header(.layerHeaders, number, layer)
@@ -217,7 +217,7 @@ extension GateProtocol {
         case .resumeFile: request = .resumeFile(try reader.sha256(), right: try reader.sha256())
         case .appendLayer: request = .appendLayer(try reader.sha256(), count: try reader.u32())
         case .endLayer: request = .endLayer(try reader.sha256())
-        case .openOrdinary: request = .openOrdinary(manifest: try reader.sha256(), mount: try reader.flag("mount"))
+        case .openOCIImage: request = .openOCIImage(manifest: try reader.sha256(), mount: try reader.flag("mount"))
         case .layerIndex: request = .layerIndex(try reader.sha256())
         case .layerHeaders: request = .layerHeaders(try reader.sha256())
         case .offerLayer: request = .offerLayer(try reader.sha256())

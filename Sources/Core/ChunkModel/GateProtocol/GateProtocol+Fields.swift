@@ -54,7 +54,7 @@ extension ByteWriter {
             integer(blob.chunkCount)
             integer(blob.residentCount)
             integer(blob.residentBytes)
-            integer(UInt32(blob.graduated ? 1 : 0))
+            integer(UInt32(blob.fullyCached ? 1 : 0))
         }
     }
 }
@@ -143,7 +143,7 @@ extension ByteReader {
             blobs.append(
                 .init(
                     handle: handle, digest: digest, rawSize: try u64(), chunkCount: try u32(),
-                    residentCount: try u32(), residentBytes: try u64(), graduated: try flag("graduated")))
+                    residentCount: try u32(), residentBytes: try u64(), fullyCached: try flag("graduated")))
         }
         return .init(
             manifest: manifest, mounted: flags & 1 == 1, tainted: flags & 2 == 2, bootstrapSize: bootstrapSize,

@@ -82,10 +82,10 @@ package enum GateProtocol {
         /// Raw bytes of the resident chunks. Removing the blob frees them.
         package var residentBytes: UInt64
         /// Whether all chunks are resident, synced and recorded, and the blob's mark is off.
-        package var graduated: Bool
+        package var fullyCached: Bool
         package init(
             handle: UInt32, digest: Digest, rawSize: UInt64, chunkCount: UInt32, residentCount: UInt32,
-            residentBytes: UInt64, graduated: Bool
+            residentBytes: UInt64, fullyCached: Bool
         ) {
             self.handle = handle
             self.digest = digest
@@ -93,7 +93,7 @@ package enum GateProtocol {
             self.chunkCount = chunkCount
             self.residentCount = residentCount
             self.residentBytes = residentBytes
-            self.graduated = graduated
+            self.fullyCached = fullyCached
         }
     }
 
@@ -238,9 +238,9 @@ package enum GateProtocol {
         case directReads = 40
         /// Reads that were denied because too many others were waiting.
         case deniedCrowded = 41
-        /// Layers that turned out to be others than an indexer had vouched for.
+        /// Layers that turned out to be others than an indexer had attested.
         case falseVouchers = 42
-        /// Authorities whose indexers are believed about layers of ordinary images.
+        /// Authorities whose indexers are believed about layers of OCI images.
         case indexerAuthorities = 43
         /// A `ReadWay`.
         case deviceFiles = 44
@@ -315,7 +315,7 @@ package enum GateProtocol {
         /// Hold these reservations of chunkd's ports in place of the earlier ones. They are the frame's descriptors. →
         /// `reply`
         case keepPorts
-        /// Begin to write a layer of an ordinary image, named by the digest of its archive. → `reply`; EEXIST when the
+        /// Begin to write a layer of an OCI image, named by the digest of its archive. → `reply`; EEXIST when the
         /// gate has the layer
         case beginLayer(Digest)
         /// Begin to write a model's file. The other requests about layers take its layer ID. → `reply` with a read-only
@@ -330,16 +330,16 @@ package enum GateProtocol {
         case appendLayer(Digest, count: UInt32)
         /// The archive is complete. → `reply`
         case endLayer(Digest)
-        /// Open an ordinary image whose layers the gate has. The descriptors are its manifest and its config. → `image`,
+        /// Open an OCI image whose layers the gate has. The descriptors are its manifest and its config. → `image`,
         /// or `reply`; ENOENT names a layer that is missing
-        case openOrdinary(manifest: Digest, mount: Bool)
+        case openOCIImage(manifest: Digest, mount: Bool)
         /// The chunk index of a layer's file data. → `reply`, with a descriptor if the layer has data
         case layerIndex(Digest)
         /// The headers of a layer. → `reply` with a descriptor
         case layerHeaders(Digest)
         /// Take a layer whose archive has not come, on the word of an indexer. The descriptors are its headers, its
-        /// voucher and, for a layer with data, its chunk index. → `reply`; EEXIST when the gate has the layer, EACCES
-        /// when it does not trust the signer
+        /// attestation and, for a layer with data, its chunk index. → `reply`; EEXIST when the gate has the layer,
+        /// EACCES when it does not trust the signer
         case offerLayer(Digest)
         /// Remove layers that no image names. Its descriptor lists those that chunkd counts on. → `reply` with the bytes
         /// freed
@@ -376,7 +376,7 @@ package enum GateProtocol {
         /// number of its further layers; EINVAL when they do not, ENOENT when there is no such image
         case checkChain(manifest: Digest, chains: [Digest])
         /// Like `openImage`. The blobs of a new image get these names in place of their digests, so that it shares them
-        /// with ordinary images. → `image`, or `reply`
+        /// with OCI images. → `image`, or `reply`
         case openNamed(manifest: Digest, mount: Bool, names: [Digest])
         /// Readers are waiting for a source that is unavailable: let them wait `to` milliseconds instead of `from`. It
         /// lapses after one deadline unless it is repeated. → `reply`, if the request has a number; EINVAL when the

@@ -24,7 +24,7 @@ package struct TraceRing {
     private var kept: [TraceID: Trace] = [:]
     /// Trace ids of each kind in the order of arrival. An entry counts as long as its trace is kept and is still of
     /// that kind.
-    private var ordinary = Deque<TraceID>()
+    private var normal = Deque<TraceID>()
     private var notable = Deque<TraceID>()
     private var notableCount = 0
 
@@ -43,7 +43,7 @@ package struct TraceRing {
         if kept[id] == nil {
             makeRoom()
             kept[id] = Trace(id: id, spans: [])
-            ordinary.append(id)
+            normal.append(id)
         }
         let room = max(0, limits.spansPerTrace - (kept[id]?.spans.count ?? 0))
         let over = max(0, spans.count - room)
@@ -62,10 +62,10 @@ package struct TraceRing {
         kept[id]?.isNotable = true
         notableCount += 1
         notable.append(id)
-        // The trace's entry in `ordinary` no longer counts. Evictions drop such entries. If there are too many of them,
+        // The trace's entry in `normal` no longer counts. Evictions drop such entries. If there are too many of them,
         // they are dropped here.
-        if ordinary.count > 4 * limits.traces {
-            ordinary.removeAll { kept[$0]?.isNotable != false }
+        if normal.count > 4 * limits.traces {
+            normal.removeAll { kept[$0]?.isNotable != false }
         }
     }
 
@@ -76,7 +76,7 @@ package struct TraceRing {
 
     /// Evicts the oldest trace of one kind.
     private mutating func evict(notable isNotable: Bool) {
-        while let id = isNotable ? notable.popFirst() : ordinary.popFirst() {
+        while let id = isNotable ? notable.popFirst() : normal.popFirst() {
             guard kept[id]?.isNotable == isNotable else { continue }
             kept[id] = nil
             evicted += 1

@@ -15,7 +15,7 @@ struct BootstrapPlan {
     private static let rootOffset: Int = 2 * Int(Inode.slotSize)
 
     /// The place of one inode.
-    struct Place {
+    struct Location {
         /// Offset in the metadata area, in bytes.
         var offset = 0
         var layout = Inode.Layout.flatPlain
@@ -40,7 +40,7 @@ struct BootstrapPlan {
         var nid: UInt64 { UInt64(offset) / Inode.slotSize }
     }
 
-    private(set) var places: [Place]
+    private(set) var locations: [Location]
     /// Bytes of the metadata area that are used.
     private(set) var metadataSize = Self.rootOffset
     private var chunksOfLongTables: Int = 0
@@ -49,34 +49,34 @@ struct BootstrapPlan {
     private(set) var inodeCount = 0
 
     init(_ tree: FileTree) throws(ErofsError) {
-        places = [Place](repeating: Place(), count: tree.inodes.count)
+        locations = [Location](repeating: Location(), count: tree.inodes.count)
         guard case .directory = tree.inodes.first?.body else {
             throw ErofsError(.badDirectory, "root", "the first inode is not a directory")
         }
         try place(0, tree.inodes[0])
         // A directory's own name and `.` are two links; each subdirectory adds one with its `..`.
-        places[0].links = 2
+        locations[0].links = 2
         var pending = [0]
         while let number = pending.popLast() {
             guard case .directory(let directory) = tree.inodes[number].body else { continue }
             for entry in directory.entries where entry.inode >= 0 {
                 guard case .directory = tree.inodes[entry.inode].body else {
-                    places[entry.inode].links += 1
-                    if !places[entry.inode].isPlaced { try place(entry, in: number, tree) }
+                    locations[entry.inode].links += 1
+                    if !locations[entry.inode].isPlaced { try place(entry, in: number, tree) }
                     continue
                 }
-                guard !places[entry.inode].isPlaced else {
+                guard !locations[entry.inode].isPlaced else {
                     throw ErofsError(.badDirectory, "inode \(entry.inode)", "the directory has a second name")
                 }
-                places[entry.inode].parent = number
-                places[entry.inode].depth = places[number].depth + 1
-                guard places[entry.inode].depth <= BootstrapValidator.maxDepth else {
+                locations[entry.inode].parent = number
+                locations[entry.inode].depth = locations[number].depth + 1
+                guard locations[entry.inode].depth <= BootstrapValidator.maxDepth else {
                     throw ErofsError(
                         .limitExceeded, "tree", "more than \(BootstrapValidator.maxDepth) directories deep")
                 }
                 try place(entry, in: number, tree)
-                places[entry.inode].links = 2
-                places[number].links += 1
+                locations[entry.inode].links = 2
+                locations[number].links += 1
                 pending.append(entry.inode)
             }
         }
@@ -88,39 +88,39 @@ struct BootstrapPlan {
     ) throws(ErofsError) {
         do throws(ErofsError) { try place(entry.inode, tree.inodes[entry.inode]) } catch {
             var (path, at) = (entry.name, directory)
-            while at != 0, case .directory(let parent) = tree.inodes[places[at].parent].body {
+            while at != 0, case .directory(let parent) = tree.inodes[locations[at].parent].body {
                 path = (parent.entries.first { $0.inode == at }?.name ?? []) + [UInt8(ascii: "/")] + path
-                at = places[at].parent
+                at = locations[at].parent
             }
             throw ErofsError(error.code, "/\(String(decoding: path, as: UTF8.self)), \(error.place)", error.message)
         }
     }
 
     private mutating func place(_ number: Int, _ node: FileTree.Node) throws(ErofsError) {
-        var place = places[number]
-        place.isPlaced = true
-        place.xattrSize = try XattrCoder.size(node.attributes.xattrs)
+        var location = locations[number]
+        location.isPlaced = true
+        location.xattrSize = try XattrCoder.size(node.attributes.xattrs)
         var end = metadataSize
         switch node.body {
         case .directory(let directory):
-            place.size = UInt64(directory.size)
-            end = put(&place, whole: directory.blockEnds.count - 1, tail: directory.lastBlockSize)
+            location.size = UInt64(directory.size)
+            end = put(&location, whole: directory.blockEnds.count - 1, tail: directory.lastBlockSize)
         case .symlink(let target):
             guard (1...Int(BootstrapValidator.maxSymlinkSize)).contains(target.count) else {
                 throw ErofsError(.badSymlink, "tree", "target of \(target.count) bytes")
             }
-            place.size = UInt64(target.count)
-            end = put(&place, whole: 0, tail: target.count)
+            location.size = UInt64(target.count)
+            end = put(&location, whole: 0, tail: target.count)
         case .file(let size, let extents):
-            place.size = size
-            place.offset = metadataSize
-            try chooseChunks(&place, size, extents)
-            end = place.chunks == 0 ? place.bodyOffset : (place.bodyOffset + 7) / 8 * 8 + 8 * place.chunks
+            location.size = size
+            location.offset = metadataSize
+            try chooseChunks(&location, size, extents)
+            end = location.chunks == 0 ? location.bodyOffset : (location.bodyOffset + 7) / 8 * 8 + 8 * location.chunks
         case .characterDevice, .blockDevice, .fifo, .socket:
-            place.offset = metadataSize
-            end = place.bodyOffset
+            location.offset = metadataSize
+            end = location.bodyOffset
         }
-        places[number] = place
+        locations[number] = location
         inodeCount += 1
         let slot = Int(Inode.slotSize)
         metadataSize = (end + slot - 1) / slot * slot
@@ -132,32 +132,32 @@ struct BootstrapPlan {
 
     /// Places flat data: its last part behind the inode, if one block has room for both, and the rest in the block
     /// area. Returns the offset behind it.
-    private mutating func put(_ place: inout Place, whole: Int, tail: Int) -> Int {
+    private mutating func put(_ location: inout Location, whole: Int, tail: Int) -> Int {
         let block = Limits.blockSize
-        let head = 64 + place.xattrSize
-        place.offset = metadataSize
-        place.layout = .flatInline
-        if place.bodyOffset % block + tail > block { place.offset = (metadataSize + block - 1) / block * block }
+        let head = 64 + location.xattrSize
+        location.offset = metadataSize
+        location.layout = .flatInline
+        if location.bodyOffset % block + tail > block { location.offset = (metadataSize + block - 1) / block * block }
         var blocks = whole
-        var end = place.bodyOffset + tail
+        var end = location.bodyOffset + tail
         if head % block + tail > block {
-            place.offset = metadataSize
-            place.layout = .flatPlain
+            location.offset = metadataSize
+            location.layout = .flatPlain
             blocks += 1
-            end = place.bodyOffset
+            end = location.bodyOffset
         }
-        place.firstBlock = self.blocks
-        place.blocks = blocks
+        location.firstBlock = self.blocks
+        location.blocks = blocks
         self.blocks += blocks
         return end
     }
 
     /// Chooses the largest chunks of which each is a hole, or lies in one piece on a device.
-    private mutating func chooseChunks(_ place: inout Place, _ size: UInt64, _ extents: [FileTree.Extent])
+    private mutating func chooseChunks(_ location: inout Location, _ size: UInt64, _ extents: [FileTree.Extent])
         throws(ErofsError)
     {
         guard size > 0 else { return }
-        place.layout = .chunkBased
+        location.layout = .chunkBased
         let block = UInt64(Limits.blockSize)
         let blocks = (size - 1) / block + 1
         var edges: UInt64 = 0
@@ -170,9 +170,9 @@ struct BootstrapPlan {
             if end < blocks { edges |= end }
         }
         let whole = blocks == 1 ? 0 : 64 - (blocks - 1).leadingZeroBitCount
-        place.chunkBits = UInt32(min(edges == 0 ? whole : edges.trailingZeroBitCount, 31))
-        place.chunks = Int(clamping: (blocks - 1) >> UInt64(place.chunkBits) + 1)
-        if place.chunks > Int(Self.maxChunks) { chunksOfLongTables += place.chunks }
+        location.chunkBits = UInt32(min(edges == 0 ? whole : edges.trailingZeroBitCount, 31))
+        location.chunks = Int(clamping: (blocks - 1) >> UInt64(location.chunkBits) + 1)
+        if location.chunks > Int(Self.maxChunks) { chunksOfLongTables += location.chunks }
         guard chunksOfLongTables <= Self.maxChunksOfLongTables else {
             throw ErofsError(
                 .limitExceeded, "sparse file of \(size) bytes",

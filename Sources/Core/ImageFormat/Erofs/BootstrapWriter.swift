@@ -44,7 +44,7 @@ package struct BootstrapWriter {
         image.withUnsafeMutableBytes { bytes in
             let writer = BootstrapWriter(plan: plan, metadata: metadata, blocks: blocks, bytes: bytes)
             writer.writeHead(devices, table: table, uuid)
-            for (number, node) in tree.inodes.enumerated() where plan.places[number].isPlaced {
+            for (number, node) in tree.inodes.enumerated() where plan.locations[number].isPlaced {
                 writer.write(node, number, tree)
             }
         }
@@ -92,7 +92,7 @@ package struct BootstrapWriter {
         put(Superblock.magic, at: start)
         put(Superblock.Compatible.checksum | Superblock.Compatible.mtime, at: start + 8)
         put(UInt8(12), at: start + 12)
-        put(UInt16(plan.places[0].nid), at: start + 14)
+        put(UInt16(plan.locations[0].nid), at: start + 14)
         put(UInt64(plan.inodeCount), at: start + 16)
         put(UInt32(bytes.count / Self.blockSize), at: start + 36)
         put(UInt32(metadata / Self.blockSize), at: start + 40)
@@ -110,49 +110,51 @@ package struct BootstrapWriter {
     }
 
     private func write(_ node: FileTree.Node, _ number: Int, _ tree: FileTree) {
-        let place = plan.places[number]
-        let at = metadata + place.offset
+        let location = plan.locations[number]
+        let at = metadata + location.offset
         let attributes = node.attributes
-        put(UInt16(1) | place.layout.rawValue << 1, at: at)
-        put(UInt16(place.xattrSize == 0 ? 0 : (place.xattrSize - XattrCoder.headerSize) / 4 + 1), at: at + 2)
+        put(UInt16(1) | location.layout.rawValue << 1, at: at)
+        put(UInt16(location.xattrSize == 0 ? 0 : (location.xattrSize - XattrCoder.headerSize) / 4 + 1), at: at + 2)
         put(node.body.type.modeBits | attributes.permissions & 0o7777, at: at + 4)
-        put(place.size, at: at + 8)
+        put(location.size, at: at + 8)
         // For 32-bit stat(2).
-        put(UInt32(truncatingIfNeeded: place.nid), at: at + 20)
+        put(UInt32(truncatingIfNeeded: location.nid), at: at + 20)
         put(attributes.uid, at: at + 24)
         put(attributes.gid, at: at + 28)
         put(attributes.seconds, at: at + 32)
         put(attributes.nanoseconds, at: at + 40)
-        put(place.links, at: at + 44)
-        if place.xattrSize > 0 { put(XattrCoder.encode(attributes.xattrs), at: at + 64) }
+        put(location.links, at: at + 44)
+        if location.xattrSize > 0 { put(XattrCoder.encode(attributes.xattrs), at: at + 64) }
         switch node.body {
         case .directory(let directory):
-            put(firstBlock(of: place), at: at + 16)
+            put(firstBlock(of: location), at: at + 16)
             write(directory, number, tree)
         case .symlink(let target):
-            put(firstBlock(of: place), at: at + 16)
+            put(firstBlock(of: location), at: at + 16)
             put(
-                target, at: place.blocks == 0 ? metadata + place.bodyOffset : blocks + place.firstBlock * Self.blockSize
+                target,
+                at: location.blocks == 0
+                    ? metadata + location.bodyOffset : blocks + location.firstBlock * Self.blockSize
             )
         case .file(_, let extents):
-            guard place.chunks > 0 else { return }
+            guard location.chunks > 0 else { return }
             // 0x20: each entry names a device.
-            put(place.chunkBits | 0x20, at: at + 16)
-            writeChunks(of: place, extents)
+            put(location.chunkBits | 0x20, at: at + 16)
+            writeChunks(of: location, extents)
         case .characterDevice(let device), .blockDevice(let device): put(device.encoded, at: at + 16)
         case .fifo, .socket: break
         }
     }
 
     /// The number of the first whole block of flat data.
-    private func firstBlock(of place: BootstrapPlan.Place) -> UInt32 {
-        place.blocks == 0 ? Self.hole : UInt32(blocks / Self.blockSize + place.firstBlock)
+    private func firstBlock(of location: BootstrapPlan.Location) -> UInt32 {
+        location.blocks == 0 ? Self.hole : UInt32(blocks / Self.blockSize + location.firstBlock)
     }
 
-    private func writeChunks(of place: BootstrapPlan.Place, _ extents: [FileTree.Extent]) {
-        let table = metadata + (place.bodyOffset + 7) / 8 * 8
-        for chunk in 0..<place.chunks { put(Self.hole, at: table + chunk * 8 + 4) }
-        let step = UInt64(1) << UInt64(place.chunkBits)
+    private func writeChunks(of location: BootstrapPlan.Location, _ extents: [FileTree.Extent]) {
+        let table = metadata + (location.bodyOffset + 7) / 8 * 8
+        for chunk in 0..<location.chunks { put(Self.hole, at: table + chunk * 8 + 4) }
+        let step = UInt64(1) << UInt64(location.chunkBits)
         for extent in extents {
             // Every edge of an extent is an edge of a chunk, or the end of the file.
             for offset in stride(from: 0, to: UInt64(extent.count), by: Int(step)) {
@@ -164,21 +166,22 @@ package struct BootstrapWriter {
     }
 
     private func write(_ directory: FileTree.Directory, _ number: Int, _ tree: FileTree) {
-        let place = plan.places[number]
+        let location = plan.locations[number]
         var first = 0
         for (block, end) in directory.blockEnds.enumerated() {
-            let isInline = block == place.blocks
-            let start = isInline ? metadata + place.bodyOffset : blocks + (place.firstBlock + block) * Self.blockSize
+            let isInline = block == location.blocks
+            let start =
+                isInline ? metadata + location.bodyOffset : blocks + (location.firstBlock + block) * Self.blockSize
             var name = FileTree.Directory.entrySize * (end - first)
             for (index, entry) in directory.entries[first..<end].enumerated() {
                 let target =
                     switch entry.inode {
                     case FileTree.Directory.itself: number
-                    case FileTree.Directory.parent: place.parent
+                    case FileTree.Directory.parent: location.parent
                     default: entry.inode
                     }
                 let at = start + index * FileTree.Directory.entrySize
-                put(plan.places[target].nid, at: at)
+                put(plan.locations[target].nid, at: at)
                 put(UInt16(name), at: at + 8)
                 put(tree.inodes[target].body.type.rawValue, at: at + 10)
                 put(entry.name, at: start + name)

@@ -1,5 +1,5 @@
-/// A byte of a file in a bootstrap, with its place on the devices.
-package struct DataPlace: Equatable, Sendable {
+/// A byte of a file in a bootstrap, with its location on the devices.
+package struct DataLocation: Equatable, Sendable {
     /// The file's path from the root, with `/` between names. Names may be any bytes.
     package var path: [UInt8]
     /// Offset in the file, in bytes.
@@ -10,12 +10,12 @@ package struct DataPlace: Equatable, Sendable {
     package var deviceOffset: UInt64
 }
 
-/// Finds files by the place of their data. The bootstrap must have passed `BootstrapValidator`.
+/// Finds files by the location of their data. The bootstrap must have passed `BootstrapValidator`.
 package struct DataFinder {
     private let reader: TreeReader
     private let maxInodes: Int
 
-    /// Returns the first place of a file's data that `isWanted` chooses, for each device in `devices` that has one.
+    /// Returns the first location of a file's data that `isWanted` chooses, for each device in `devices` that has one.
     ///
     /// - Parameters:
     /// - maxInodes: the search ends after this many inodes.
@@ -24,7 +24,7 @@ package struct DataFinder {
     package static func find(
         _ image: UnsafeRawBufferPointer, devices: Set<Int>, maxInodes: Int,
         isWanted: (Int, Range<UInt64>) -> UInt64?
-    ) throws(ErofsError) -> [Int: DataPlace] {
+    ) throws(ErofsError) -> [Int: DataLocation] {
         try DataFinder(image, maxInodes: maxInodes).search(devices, isWanted)
     }
 
@@ -35,12 +35,12 @@ package struct DataFinder {
 
     private func search(
         _ devices: Set<Int>, _ isWanted: (Int, Range<UInt64>) -> UInt64?
-    ) throws(ErofsError) -> [Int: DataPlace] {
-        var found: [Int: DataPlace] = [:]
+    ) throws(ErofsError) -> [Int: DataLocation] {
+        var found: [Int: DataLocation] = [:]
         try eachFile { inode, path throws(ErofsError) in
             try eachPiece(of: inode) { device, range, offset in
                 guard devices.contains(device), found[device] == nil, let at = isWanted(device, range) else { return }
-                found[device] = DataPlace(
+                found[device] = DataLocation(
                     path: path(), offset: offset + (at - range.lowerBound), device: device, deviceOffset: at)
             }
             return found.count < devices.count

@@ -1,7 +1,7 @@
 /// The file that a range of a device mostly belongs to.
 package struct DataOwner: Equatable, Sendable {
     /// A range of bytes on a device, which has a number from 1.
-    package struct Place: Sendable {
+    package struct Location: Sendable {
         package let device: Int
         package let range: Range<UInt64>
 
@@ -11,7 +11,7 @@ package struct DataOwner: Equatable, Sendable {
         }
     }
 
-    /// The path of the file with the most data in the range, as `DataPlace` has it.
+    /// The path of the file with the most data in the range, as `DataLocation` has it.
     package private(set) var path: [UInt8]
     /// Bytes of that file in the range.
     package private(set) var size: UInt64
@@ -21,25 +21,27 @@ package struct DataOwner: Equatable, Sendable {
     /// Finds the owner of each place; nil for one that no file has data in. The places do not overlap. The bootstrap must
     /// have passed `BootstrapValidator`. The search ends after `maxInodes`.
     package static func find(
-        _ image: UnsafeRawBufferPointer, places: [Place], maxInodes: Int
+        _ image: UnsafeRawBufferPointer, locations: [Location], maxInodes: Int
     ) throws(ErofsError) -> [DataOwner?] {
         let finder = try DataFinder(image, maxInodes: maxInodes)
-        let order = places.indices.sorted {
-            (places[$0].device, places[$0].range.lowerBound) < (places[$1].device, places[$1].range.lowerBound)
+        let order = locations.indices.sorted {
+            (locations[$0].device, locations[$0].range.lowerBound) < (
+                locations[$1].device, locations[$1].range.lowerBound
+            )
         }
-        var owners = [DataOwner?](repeating: nil, count: places.count)
+        var owners = [DataOwner?](repeating: nil, count: locations.count)
         try finder.eachFile { inode, path throws(ErofsError) in
             var sizes: [Int: UInt64] = [:]
             try finder.eachPiece(of: inode) { device, range, _ in
-                var next = first(of: order, in: places, device, endingAfter: range.lowerBound)
-                while next < order.count, places[order[next]].device == device {
-                    let common = places[order[next]].range.clamped(to: range)
+                var next = first(of: order, in: locations, device, endingAfter: range.lowerBound)
+                while next < order.count, locations[order[next]].device == device {
+                    let common = locations[order[next]].range.clamped(to: range)
                     if common.isEmpty { break }
                     sizes[order[next], default: 0] += UInt64(common.count)
                     next += 1
                 }
             }
-            for (place, size) in sizes { owners[place].add(path, size) }
+            for (location, size) in sizes { owners[location].add(path, size) }
             return true
         }
         return owners
@@ -47,13 +49,17 @@ package struct DataOwner: Equatable, Sendable {
 
     /// The first place on a device that ends behind an offset, by its number in `order`.
     private static func first(
-        of order: [Int], in places: [Place], _ device: Int, endingAfter offset: UInt64
+        of order: [Int], in locations: [Location], _ device: Int, endingAfter offset: UInt64
     ) -> Int {
         var (low, high) = (0, order.count)
         while low < high {
             let middle = (low + high) / 2
-            let place = places[order[middle]]
-            if (place.device, place.range.upperBound) > (device, offset) { high = middle } else { low = middle + 1 }
+            let location = locations[order[middle]]
+            if (location.device, location.range.upperBound) > (device, offset) {
+                high = middle
+            } else {
+                low = middle + 1
+            }
         }
         return low
     }

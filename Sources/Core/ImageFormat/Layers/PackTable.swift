@@ -5,14 +5,14 @@ import ChunkModel
 package struct PackTable: Equatable, Sendable {
     package struct Entry: Equatable, Sendable {
         /// The diff ID of the layer that the part describes.
-        package let archive: Digest
+        package let diffID: Digest
         /// Lower-case letters. Readers skip parts of an unknown kind.
         package let kind: String
         package let size: UInt64
         package let digest: Digest
 
-        package init(archive: Digest, kind: String, size: UInt64, digest: Digest) {
-            (self.archive, self.kind, self.size, self.digest) = (archive, kind, size, digest)
+        package init(diffID: Digest, kind: String, size: UInt64, digest: Digest) {
+            (self.diffID, self.kind, self.size, self.digest) = (diffID, kind, size, digest)
         }
     }
 
@@ -27,7 +27,7 @@ package struct PackTable: Equatable, Sendable {
     package init(_ entries: [Entry]) { self.entries = entries }
 
     package var text: String {
-        entries.map { "\($0.archive.hex):\($0.kind):\($0.size):\($0.digest.hex)" }.joined(separator: ",")
+        entries.map { "\($0.diffID.hex):\($0.kind):\($0.size):\($0.digest.hex)" }.joined(separator: ",")
     }
 
     /// Nil unless the text is a table whose parts fill a pack of `packSize` bytes exactly.
@@ -40,12 +40,12 @@ package struct PackTable: Equatable, Sendable {
         var left: UInt64 = packSize
         for item in items {
             let fields: [Substring] = item.split(separator: ":", maxSplits: 4)
-            guard fields.count == 4, let archive = Digest(hex: fields[0]), let digest = Digest(hex: fields[3]),
+            guard fields.count == 4, let diffID = Digest(hex: fields[0]), let digest = Digest(hex: fields[3]),
                 fields[1].utf8.count <= Self.maxKindLength, fields[1].utf8.allSatisfy({ (97...122).contains($0) }),
                 let size = UInt64(fields[2]), size <= left
             else { return nil }
             left -= size
-            entries.append(Entry(archive: archive, kind: String(fields[1]), size: size, digest: digest))
+            entries.append(Entry(diffID: diffID, kind: String(fields[1]), size: size, digest: digest))
         }
         self.entries = entries
         guard left == 0, self.text == text else { return nil }

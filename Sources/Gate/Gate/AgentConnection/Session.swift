@@ -177,7 +177,7 @@ struct AgentServer: Sendable {
             let refusal: String? = gate.deadlines.extend(from: Int(from), to: Int(to))
             if number.number != 0 { outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number) }
         case .hello: return false
-        case .openImage, .openNamed, .openOrdinary, .closeImage, .list, .verify, .removeImage, .removeLayers,
+        case .openImage, .openNamed, .openOCIImage, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile, .openPull, .keepImages:
             let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
                 if let refusal = gate.containerImages.refusal(of: request) {

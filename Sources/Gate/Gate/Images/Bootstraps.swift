@@ -3,19 +3,19 @@ import Glibc
 import ImageFormat
 import Integrity
 
-/// Writes the EROFS metadata of ordinary images from the headers of their layers, merged or one by one.
+/// Writes the EROFS metadata of OCI images from the headers of their layers, merged or one by one.
 struct Bootstraps {
     let store: Store
 
     /// The merged tree. Mounts of one image are one volume to overlayfs.
-    func merged(_ layers: [OrdinaryParts.Layer], _ model: FileList?, of image: Digest) throws(StoreError) -> [UInt8] {
+    func merged(_ layers: [OCIImageRecord.Layer], _ model: FileList?, of image: Digest) throws(StoreError) -> [UInt8] {
         // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
         // inodes differently, so this must be another volume than theirs.
         try write(layers, model, into: LayerTree(), volume: "chunkd volume 2", image)
     }
 
     /// One layer with its whiteouts. overlayfs tells the layers of a container apart by their volumes.
-    func single(_ layer: OrdinaryParts.Layer, chain: Digest, above lower: LowerSnapshots) throws(StoreError) -> [UInt8]
+    func single(_ layer: OCIImageRecord.Layer, chain: Digest, above lower: LowerSnapshots) throws(StoreError) -> [UInt8]
     {
         do throws(StoreError) {
             return try write([layer], nil, into: LayerTree(above: lower), volume: "chunkd layer 1", chain)
@@ -23,21 +23,21 @@ struct Bootstraps {
     }
 
     private func write(
-        _ layers: [OrdinaryParts.Layer], _ model: FileList?, into empty: consuming LayerTree, volume: String,
+        _ layers: [OCIImageRecord.Layer], _ model: FileList?, into empty: consuming LayerTree, volume: String,
         _ name: Digest
     ) throws(StoreError) -> [UInt8] {
-        let keys: [ResidencyMap.Key] = OrdinaryParts.blobs(of: layers)
+        let keys: [ResidencyMap.Key] = OCIImageRecord.blobs(of: layers)
         var tree: LayerTree = empty
         var numbers: [Digest: UInt16] = [:]
         for (slot, key) in keys.enumerated() { numbers[key.blob] = UInt16(slot + 1) }
         for layer in layers.prefix(model?.archives.count ?? layers.count) {
-            tree.begin(device: numbers[layer.archive] ?? 0)
-            try store.directory.layer(layer.archive).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
+            tree.begin(device: numbers[layer.diffID] ?? 0)
+            try store.directory.layer(layer.diffID).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
         }
         var devices: [BootstrapWriter.Device] = []
         for key in keys {
             let blob: Blob = try store.blobs.blob(key)
-            try store.trust.refuseFalseLayers(among: [blob])
+            try store.trust.refuseInvalidLayers(among: [blob])
             devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
         }
         do {

@@ -55,8 +55,8 @@ final class ImageAdmin: Sendable {
             case .openNamed(let digest, let mount, let names):
                 let image = try opener.open(digest, files, blobCount: names.count, names: names, mount: mount)
                 outbox.send(.image(try reports.info(image)), number: number)
-            case .openOrdinary(let digest, let mount):
-                let image = try opener.openOrdinary(digest, files, mount: mount)
+            case .openOCIImage(let digest, let mount):
+                let image = try opener.openOCIImage(digest, files, mount: mount)
                 outbox.send(.image(try reports.info(image)), number: number)
             case .openPull(let digest):
                 try pulls.open(digest, files)
@@ -97,8 +97,8 @@ final class ImageAdmin: Sendable {
     }
 
     /// A file system that shows only this layer; nil if there is none.
-    private func fileSystem(ofLayer archive: Digest) throws(StoreError) -> Digest? {
-        try store.index.read { table in table.byLayer[archive]?.first { table.parts[$0]?.chain != nil } }
+    private func fileSystem(ofLayer diffID: Digest) throws(StoreError) -> Digest? {
+        try store.index.read { table in table.byLayer[diffID]?.first { table.parts[$0]?.chain != nil } }
     }
 
     /// Removes the leftovers of earlier stops, power cuts and failed pulls.

@@ -56,7 +56,7 @@ final class ImageMounts: Sendable {
     }
 
     func mount(_ image: StoredImage) throws(StoreError) {
-        try store.trust.refuseFalseLayers(among: image.layers)
+        try store.trust.refuseInvalidLayers(among: image.layers)
         if try isMounted(image.digest) { return }
         let open = image.blobs.map(blobs.open)
         if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
@@ -83,9 +83,9 @@ final class ImageMounts: Sendable {
     /// no data, so it need not wait for `LayerProofs`.
     private func settle(_ open: OpenBlob) {
         syncer.sync(open)
-        guard open.blob.file != nil, open.blob.isVouched, open.blob.isComplete else { return }
+        guard open.blob.file != nil, open.blob.isAttested, open.blob.isComplete else { return }
         let isProven: Bool? = tolerating("cannot verify a model's file") { try store.layers.prove(open.blob) }
-        if isProven == true, open.blob.isGraduated { syncer.graduate(open) }
+        if isProven == true, open.blob.isFullyCached { syncer.markFullyCached(open) }
     }
 
     /// Throws unless reads of absent data through an image's mount come to this process.
@@ -265,7 +265,7 @@ final class ImageMounts: Sendable {
 
     private func isComplete(_ digest: Digest, _ table: MountTable) -> Bool {
         guard let image = tolerating("cannot load an image", { try blobs.load(digest) }) else { return false }
-        return image.blobs.allSatisfy { $0.isGraduated } && engine.isIndependent(image, mounts: table[digest])
+        return image.blobs.allSatisfy { $0.isFullyCached } && engine.isIndependent(image, mounts: table[digest])
     }
 
     private func mountAgain(_ digest: Digest) {

@@ -7,7 +7,7 @@ import Synchronization
 
 /// Opens images for chunkd, and adds those that are missing or damaged. The caller holds `ImageAdmin.turn`.
 ///
-/// The gate makes the bootstrap of an ordinary image itself, from the headers of the layers that its config names, so
+/// The gate makes the bootstrap of an OCI image itself, from the headers of the layers that its config names, so
 /// no other process can give a file another one's content.
 struct ImageOpener {
     let store: Store
@@ -60,11 +60,11 @@ struct ImageOpener {
         } catch { throw StoreError(.invalidBootstrap, "bootstrap rejected: \(error)", errno: EINVAL) }
     }
 
-    // MARK: Ordinary images
+    // MARK: OCI images
 
-    /// Opens an ordinary image, and mounts it if `mount` is true. An image that is not here is made of its layers;
+    /// Opens an OCI image, and mounts it if `mount` is true. An image that is not here is made of its layers;
     /// `.notFound` names one that is missing.
-    func openOrdinary(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
+    func openOCIImage(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count == 2 else {
                 throw error
@@ -72,40 +72,40 @@ struct ImageOpener {
             if error.code != .notFound { ToleratedErrors.note("damaged image is replaced", error) }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
-        let (config, archives, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
-        let layers: [OrdinaryParts.Layer] = try archives.map(store.layers.layer)
-        guard model != nil || OrdinaryParts.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
+        let (config, diffIDs, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
+        let layers: [OCIImageRecord.Layer] = try diffIDs.map(store.layers.layer)
+        guard model != nil || OCIImageRecord.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
         try blobs.requireRoom(for: [], besides: try store.imageCount())
         try checkKinds(of: layers, files: model?.contents ?? [], in: digest)
         let bootstrap: [UInt8]
         do throws(StoreError) { bootstrap = try Bootstraps(store: store).merged(layers, model, of: digest) } catch {
-            let vouched = archives.filter(store.trust.isVouched)
-            guard error.errno == EINVAL, !vouched.isEmpty else { throw error }
+            let attested = diffIDs.filter(store.trust.isAttested)
+            guard error.errno == EINVAL, !attested.isEmpty else { throw error }
             // These layers would be in the way of a right index.
-            remover.newLayers.forget(where: vouched.contains)
+            remover.newLayers.forget(where: attested.contains)
             _ = remover.removeUnneeded()
             throw StoreError(error.code, "\(error); its lazy index may be invalid: recreate it", errno: EINVAL)
         }
-        let parts = OrdinaryParts(
+        let parts = OCIImageRecord(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
-        _ = try store.images.addOrdinary(parts, manifest: manifest, bootstrap: bootstrap)
-        remover.newLayers.forget(where: Set(archives).contains)
+        _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: bootstrap)
+        remover.newLayers.forget(where: Set(diffIDs).contains)
         return try openKnown(digest, mount: mount)
     }
 
     /// The layers of an OCI image for containers, from its manifest and config. Those in `wanted` must be here.
     func layers(ofPull digest: Digest, _ files: [File], wanted: Set<Digest>) throws(StoreError) -> [PullTable.Layer] {
         let manifest: [UInt8] = try Self.document(files[0], expecting: digest, "manifest")
-        let (_, archives, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
+        let (_, diffIDs, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
         // Anyone can compute the layer IDs of a model, and list them in a container image.
         guard model == nil else { throw StoreError(.invalidLayer, "image \(digest) is a model", errno: EINVAL) }
-        try checkKinds(of: try archives.filter(wanted.contains).map(store.layers.layer), files: [], in: digest)
+        try checkKinds(of: try diffIDs.filter(wanted.contains).map(store.layers.layer), files: [], in: digest)
         if store.pulls.table.withLock({ $0[digest] == nil }) {
             try blobs.requireRoom(for: [], besides: try store.imageCount())
         }
-        return zip(ChainID.all(of: archives), archives).map(PullTable.Layer.init)
+        return zip(ChainID.all(of: diffIDs), diffIDs).map(PullTable.Layer.init)
     }
 
     /// The config for an image's record, its layers, and its files if it is a model.
@@ -128,11 +128,12 @@ struct ImageOpener {
     }
 
     /// Requires that the last layers are these files, and that all others are archives.
-    private func checkKinds(of layers: [OrdinaryParts.Layer], files: [FileContent], in image: Digest) throws(StoreError)
+    private func checkKinds(of layers: [OCIImageRecord.Layer], files: [FileContent], in image: Digest)
+        throws(StoreError)
     {
-        let archives: [ResidencyMap.Key] = OrdinaryParts.blobs(of: Array(layers.dropLast(files.count)))
+        let archives: [ResidencyMap.Key] = OCIImageRecord.blobs(of: Array(layers.dropLast(files.count)))
         try ImageStore.refuseFiles(among: try archives.map(store.blobs.blob), in: image)
-        let stored: [Blob] = try OrdinaryParts.blobs(of: Array(layers.suffix(files.count))).map(store.blobs.blob)
+        let stored: [Blob] = try OCIImageRecord.blobs(of: Array(layers.suffix(files.count))).map(store.blobs.blob)
         guard stored.compactMap(\.file) == files else {
             throw StoreError(
                 .invalidLayer, "image \(image): an archive was attested as one of its files", errno: EINVAL)

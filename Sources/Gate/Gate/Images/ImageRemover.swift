@@ -51,7 +51,7 @@ struct ImageRemover {
         store.directory.unfinished.remove(but: nil)
         let layers: [Digest] = newLayers.unreleased(among: storedLayers)
         if store.directory.unfinished.isEmpty { return [] }
-        return Set(layers.filter { !store.trust.isVouched($0) })
+        return Set(layers.filter { !store.trust.isAttested($0) })
     }
 
     private var spared: Set<Digest> {
@@ -92,9 +92,9 @@ struct ImageRemover {
             }
         }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
-        for open in blobs.all where open.blob.isVouched && !hasLayer(open.blob.key) {
+        for open in blobs.all where open.blob.isAttested && !hasLayer(open.blob.key) {
             open.blob.noteProven()
-            if open.blob.isGraduated { syncer.graduate(open) }
+            if open.blob.isFullyCached { syncer.markFullyCached(open) }
         }
         return removal.bytes
     }
@@ -107,7 +107,7 @@ struct ImageRemover {
                 table.byLayer[key.blob]?.first.flatMap { table.parts[$0] }?.blobs.contains(name) == true
             }
         }
-        return isNamed == true || store.trust.isVouched(blob: key)
+        return isNamed == true || store.trust.isAttested(blob: key)
     }
 
     /// Closes files that were removed or replaced on disk, so that the next try opens the files that are there.

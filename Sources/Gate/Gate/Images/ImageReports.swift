@@ -63,14 +63,14 @@ struct ImageReports {
     private func info(ofPull digest: Digest, _ known: inout [Digest: Blob?]) -> GateProtocol.ImageInfo? {
         guard let layers = store.pulls.table.withLock({ $0.layersInUse(of: digest) }) else { return nil }
         var seen: Set<Digest> = []
-        let found: [Blob] = layers.map(\.archive).filter { seen.insert($0).inserted }.compactMap { archive in
-            if let blob: Blob? = known[archive] { return blob }
+        let found: [Blob] = layers.map(\.diffID).filter { seen.insert($0).inserted }.compactMap { diffID in
+            if let blob: Blob? = known[diffID] { return blob }
             // A damaged layer is left out. It is fetched again when a container needs it.
             let blob: Blob? = tolerating("cannot read a stored layer", expecting: [ENOENT]) {
-                guard let index: Digest = try store.directory.layer(archive).indexDigest() else { return nil }
-                return try store.blobs.blob(.init(blob: archive, index: index))
+                guard let index: Digest = try store.directory.layer(diffID).indexDigest() else { return nil }
+                return try store.blobs.blob(.init(blob: diffID, index: index))
             }
-            known[archive] = .some(blob)
+            known[diffID] = .some(blob)
             return blob
         }
         return GateProtocol.ImageInfo(
@@ -81,13 +81,13 @@ struct ImageReports {
     private func isTainted(_ layers: [PullTable.Layer], _ blobs: [Blob]) -> Bool {
         let images: [Digest] = store.pulls.table.withLock { table in layers.flatMap { table.fileSystems(of: $0.chain) }
         }
-        return images.contains(where: taints.contains) || store.trust.falseLayer(among: blobs) != nil
+        return images.contains(where: taints.contains) || store.trust.invalidLayer(among: blobs) != nil
     }
 
     private func info(_ blob: Blob) -> GateProtocol.BlobInfo {
         GateProtocol.BlobInfo(
             handle: blobs.open(blob).handle, digest: blob.key.blob, rawSize: blob.boundaries.rawSize,
             chunkCount: UInt32(blob.boundaries.count), residentCount: UInt32(blob.resident.count),
-            residentBytes: blob.residentBytes, graduated: blob.isGraduated)
+            residentBytes: blob.residentBytes, fullyCached: blob.isFullyCached)
     }
 }

@@ -47,7 +47,7 @@ enum MountProof {
         isOnLoopDevices: Bool
     ) throws(StoreError) {
         // If reads raise no event, the file must be the one that this process has open.
-        for blob in image.blobs where (blob.isGraduated || !hasEvents) && !blob.isInPlace {
+        for blob in image.blobs where (blob.isFullyCached || !hasEvents) && !blob.isInPlace {
             throw StoreError(
                 .unguarded,
                 "\(blob.path) was removed or replaced by another program. The image was not mounted; try again",
@@ -55,11 +55,11 @@ enum MountProof {
         }
         // Device files need no proof: the kernel has no other way to their bytes than this process.
         guard hasEvents else { return }
-        let partial = Set(image.blobs.indices.filter { !image.blobs[$0].isGraduated }.map { $0 + 1 })
+        let partial = Set(image.blobs.indices.filter { !image.blobs[$0].isFullyCached }.map { $0 + 1 })
         guard !partial.isEmpty else { return }
-        let places: [Int: DataPlace]
+        let locations: [Int: DataLocation]
         do throws(ErofsError) {
-            places = try DataFinder.find(bootstrap, devices: partial, maxInodes: maxInodes) { device, range in
+            locations = try DataFinder.find(bootstrap, devices: partial, maxInodes: maxInodes) { device, range in
                 absentByte(of: image.blobs[device - 1], in: range)
             }
         } catch { throw StoreError(.invalidBootstrap, "\(error)", errno: EINVAL) }
@@ -68,22 +68,22 @@ enum MountProof {
         }
         for device in partial.sorted() {
             let open = blobs[device - 1]
-            let place: DataPlace? = places[device]
-            guard let absent = place?.deviceOffset ?? absentByte(of: open.blob, in: 0..<open.blob.boundaries.rawSize)
+            let location: DataLocation? = locations[device]
+            guard let absent = location?.deviceOffset ?? absentByte(of: open.blob, in: 0..<open.blob.boundaries.rawSize)
             else { continue }
             // If the search found no file, there may be none with absent data, or the search was cut short. So the
             // backing file itself is read.
             let file: File? = tolerating("cannot open a file to test a mount") {
-                if let place { return try File(beneath: root, path: place.path, flags: O_RDONLY) }
+                if let location { return try File(beneath: root, path: location.path, flags: O_RDONLY) }
                 return try File(path: open.blob.path, flags: O_RDONLY | O_NOFOLLOW)
             }
             var succeeded = false
             let events: Int = open.proof.count(loopOffset: isOnLoopDevices ? absent : nil) {
-                succeeded = readPage(file, at: place?.offset ?? absent)
+                succeeded = readPage(file, at: location?.offset ?? absent)
             }
             let isAbsent: Bool = absentByte(of: open.blob, in: absent..<absent + 1) != nil
             // The last chunk may have come meanwhile, which ends the mark.
-            guard let flaw = flaw(events: events, succeeded: succeeded, isAbsent: isAbsent), !open.blob.isGraduated
+            guard let flaw = flaw(events: events, succeeded: succeeded, isAbsent: isAbsent), !open.blob.isFullyCached
             else { continue }
             throw StoreError(
                 .unguarded,

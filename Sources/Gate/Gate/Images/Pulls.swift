@@ -30,7 +30,7 @@ struct Pulls {
         let wanted: Set<Digest> = try StoreFiles.digests(in: files[2])
         let earlier: [PullTable.Layer] = table { $0.layersInUse(of: manifest) } ?? []
         let layers: [PullTable.Layer] = try opener.layers(ofPull: manifest, files, wanted: wanted)
-            .filter { wanted.contains($0.archive) || earlier.contains($0) }
+            .filter { wanted.contains($0.diffID) || earlier.contains($0) }
         try store.pulls.write(manifest, layers)
         store.pulls.begin(manifest, layers)
         opener.remover.newLayers.forget(where: wanted.contains)
@@ -46,7 +46,7 @@ struct Pulls {
         // Without the file, the next process finds the layers in the whole image again.
         if layers != known { tolerating("cannot record a pull") { try store.pulls.write(manifest, layers) } }
         changing([manifest]) { store.pulls.begin(manifest, layers) }
-        return found.archive
+        return found.diffID
     }
 
     /// Like `layer`, from any image. It may read them all, which only a snapshot of an earlier release needs.
@@ -62,11 +62,11 @@ struct Pulls {
 
     private func layers(ofWhole manifest: Digest) -> [PullTable.Layer] {
         // Anyone can compute the layer IDs of a model, and list them in a container image.
-        guard let parts = tolerating("cannot load an image", { try store.records.ordinaryParts(of: manifest) }),
+        guard let parts = tolerating("cannot load an image", { try store.records.ociRecord(of: manifest) }),
             !parts.isOfModel, parts.snapshotChain == nil
         else { return [] }
-        let archives: [Digest] = parts.layers.map(\.archive)
-        return zip(ChainID.all(of: archives), archives).map(PullTable.Layer.init)
+        let diffIDs: [Digest] = parts.layers.map(\.diffID)
+        return zip(ChainID.all(of: diffIDs), diffIDs).map(PullTable.Layer.init)
     }
 
     func noteAdded(_ image: Digest, of chain: Digest) {
@@ -78,7 +78,7 @@ struct Pulls {
     /// Removes the file system of a layer, which must be unused, and all that was here only for it.
     func remove(_ image: Digest, of chain: Digest?) throws(StoreError) {
         let listers: Set<Digest> = chain.map { chain in table { $0.manifests(listing: chain) } } ?? []
-        let archive: Digest? = try store.index.read { $0.parts[image]?.layers.last }
+        let diffID: Digest? = try store.index.read { $0.parts[image]?.layers.last }
         var failure: StoreError?
         // A pull that is under way holds its snapshots, so these are over.
         end(listers) {
@@ -88,16 +88,16 @@ struct Pulls {
             if let chain { table { $0.remove(fileSystem: image, of: chain) } }
         }
         if let failure { throw failure }
-        if let archive, let chain { try discardImages(endingIn: archive, chain) }
+        if let diffID, let chain { try discardImages(endingIn: diffID, chain) }
     }
 
     /// Discards the whole images with exactly these layers, which no pull may name. Earlier releases made such images for
     /// containers on the lower layers of another.
-    private func discardImages(endingIn archive: Digest, _ chain: Digest) throws(StoreError) {
+    private func discardImages(endingIn diffID: Digest, _ chain: Digest) throws(StoreError) {
         guard table({ $0.fileSystems(of: chain).isEmpty }) else { return }
         let images: [Digest] = try store.index.read { index in
-            (index.byLayer[archive] ?? []).filter { image in
-                guard let layers: [Digest] = index.parts[image]?.layers, layers.last == archive else { return false }
+            (index.byLayer[diffID] ?? []).filter { image in
+                guard let layers: [Digest] = index.parts[image]?.layers, layers.last == diffID else { return false }
                 return ChainID.all(of: layers).last == chain
             }
         }
@@ -118,7 +118,7 @@ struct Pulls {
 
     func end(_ manifests: some Collection<Digest>, with change: () -> Void = {}) {
         changing(manifests) {
-            let layers: [Digest] = table { table in manifests.flatMap { table[$0] ?? [] } }.map(\.archive)
+            let layers: [Digest] = table { table in manifests.flatMap { table[$0] ?? [] } }.map(\.diffID)
             for manifest in manifests { table { $0.end(manifest) } }
             change()
             for manifest in manifests.sorted() where !table({ $0.hasLastLayer(manifest) }) {

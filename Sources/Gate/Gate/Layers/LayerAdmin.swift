@@ -4,7 +4,7 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// Writes the layers of ordinary images from the bytes of their archives or files. Requests about one layer are carried
+/// Writes the layers of OCI images from the bytes of their archives or files. Requests about one layer are carried
 /// out in their order, and different layers in parallel.
 ///
 /// chunkd fetches and decompresses an archive. It has no say in what the layer contains: the archive's digest is the
@@ -18,7 +18,7 @@ final class LayerAdmin: Sendable {
     static let stepSize: Int = 2 << 20
 
     private let images: ImageAdmin
-    /// File with the authorities whose indexers may vouch for layers.
+    /// File with the authorities whose indexers may attest layers.
     private let authorities: String
     private let syncer: Syncer
     private let outbox: Outbox
@@ -42,13 +42,13 @@ final class LayerAdmin: Sendable {
     }
 
     func start() throws(SystemError) {
-        syncer.onVouched.withLock { $0 = { [proofs] in proofs.add($0) } }
+        syncer.onAttested.withLock { $0 = { [proofs] in proofs.add($0) } }
         authoritiesFound.store(countAuthorities(), ordering: .relaxed)
         try lanes.start()
         _ = lanes.add(nil) { [images] _ in images.store.directory.unfinished.remove(but: nil) }
         try proofs.queues.start()
         // An earlier process may have ended before a complete layer was proven.
-        for open in images.blobs.all where open.blob.isVouched && open.blob.isComplete { proofs.add(open) }
+        for open in images.blobs.all where open.blob.isAttested && open.blob.isComplete { proofs.add(open) }
     }
 
     /// Queues a request about layers; false when too many wait.
@@ -152,10 +152,10 @@ final class LayerAdmin: Sendable {
     private func reconcile(_ stored: OpenBlob, with index: ChunkIndex) throws(StoreError) {
         let key: ResidencyMap.Key = stored.blob.key
         guard key.index == SHA256.hash(index.chainedFile()) else {
-            if !images.store.trust.isFalse(key.blob) { proofs.reject(stored) }
+            if !images.store.trust.isInvalid(key.blob) { proofs.reject(stored) }
             return try images.turn.withLock { _ throws(StoreError) in
                 _ = images.remover.removeUnneeded()
-                try images.store.trust.refuseFalseLayers(among: [stored.blob])
+                try images.store.trust.refuseInvalidLayers(among: [stored.blob])
             }
         }
         guard !stored.blob.isComplete else { return }
@@ -193,9 +193,9 @@ final class LayerAdmin: Sendable {
         return nil
     }
 
-    // MARK: - Vouchers
+    // MARK: - Attestations
 
-    /// The number of authorities whose indexers may vouch for layers, as it was when this was last asked. It never waits for
+    /// The number of authorities whose indexers may attest layers, as it was when this was last asked. It never waits for
     /// the disk.
     var authorityCount: Int {
         _ = lanes.add(nil) { [self] _ in authoritiesFound.store(countAuthorities(), ordering: .relaxed) }
@@ -207,7 +207,7 @@ final class LayerAdmin: Sendable {
         var (count, problem): (Int, String?) = (0, nil)
         do throws(SystemError) {
             let pem = try File(path: authorities, flags: O_RDONLY).contents(limit: LayerTrust.maxAuthorities)
-            let found = VoucherAuthorities(pem: pem)
+            let found = AttestationAuthorities(pem: pem)
             count = found.count
             problem = found.problem
         } catch { problem = error.errno == ENOENT ? nil : "\(error)" }
@@ -226,24 +226,25 @@ final class LayerAdmin: Sendable {
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
         guard files.count >= 2 else { throw StoreError(.manifestMismatch, "files are missing", errno: EINVAL) }
-        let voucher: LayerVoucher?
+        let attestation: LayerAttestation?
         let trusted: [UInt8]
         do throws(SystemError) {
-            voucher = LayerVoucher(decoding: try files[1].contents(limit: LayerVoucher.maxBytes))
+            attestation = LayerAttestation(decoding: try files[1].contents(limit: LayerAttestation.maxBytes))
             trusted = try File(path: authorities, flags: O_RDONLY).contents(limit: LayerTrust.maxAuthorities)
         } catch {
             throw StoreError(.untrusted, "no indexer is trusted: \(authorities): \(error)", errno: EACCES)
         }
-        if let key = voucher?.keyID, DistrustedKeys(pem: trusted).keys?.contains(key) == true {
+        if let key = attestation?.keyID, DistrustedKeys(pem: trusted).keys?.contains(key) == true {
             throw StoreError(
                 .untrusted, "the index of layer \(layer) is signed with the distrusted key \(key)", errno: EACCES)
         }
-        guard let voucher, voucher.archive == layer, let signer = VoucherAuthorities(pem: trusted).signer(of: voucher)
+        guard let attestation, attestation.diffID == layer,
+            let signer = AttestationAuthorities(pem: trusted).signer(of: attestation)
         else {
             throw StoreError(
                 .untrusted, "the index of layer \(layer) is not signed by an indexer of \(authorities)", errno: EACCES)
         }
-        if voucher.isOfFile {
+        if attestation.isOfFile {
             // Both would use the layer's staged directory.
             guard drafts.withLock({ $0[layer] == nil }) else {
                 throw StoreError(.busy, "layer \(layer) is being written", errno: EBUSY)
@@ -254,8 +255,8 @@ final class LayerAdmin: Sendable {
             let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
             if images.store.trust.distrusts(signer) { throw refusal }
             guard
-                try images.store.layers.addVouched(
-                    voucher, by: signer, headers: files[0], index: files.dropFirst(2).first,
+                try images.store.layers.addAttested(
+                    attestation, by: signer, headers: files[0], index: files.dropFirst(2).first,
                     dropDraft: { removeDraft(layer) })
             else {
                 proofs.blame(signer, for: layer)
@@ -263,10 +264,10 @@ final class LayerAdmin: Sendable {
             }
             images.remover.newLayers.note(layer)
         }
-        guard let index = voucher.index else { return }
+        guard let index = attestation.index else { return }
         // An earlier image may have left the layer's data here. It proves nothing about these headers.
         let open = images.blobs.open(try images.store.blobs.blob(.init(blob: layer, index: index)))
-        open.blob.noteVouched()
+        open.blob.noteAttested()
         if open.blob.isComplete { proofs.add(open) }
     }
 

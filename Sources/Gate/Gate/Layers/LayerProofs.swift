@@ -2,7 +2,7 @@ import ChunkModel
 import LinuxSystem
 import Synchronization
 
-/// Puts the archives of complete layers together and hashes them, since only their indexers have vouched for them.
+/// Puts the archives of complete layers together and hashes them, since only their indexers have attested them.
 struct LayerProofs: Sendable {
     let images: ImageAdmin
     let syncer: Syncer
@@ -27,7 +27,7 @@ struct LayerProofs: Sendable {
 
     private func prove(_ open: OpenBlob) throws(StoreError) {
         let (store, layer) = (images.store, open.blob.key.blob)
-        if store.trust.isFalse(layer) { return }
+        if store.trust.isInvalid(layer) { return }
         if try !store.layers.prove(open.blob) {
             // The disk may be at fault. Damaged chunks are fetched again, and the proof follows.
             for first in stride(from: 0, to: open.blob.boundaries.count, by: GateProtocol.maxVerifyChunks) {
@@ -39,11 +39,11 @@ struct LayerProofs: Sendable {
             // Damage may also have been repaired since the first try.
             guard try store.layers.prove(open.blob) else { return reject(open) }
         }
-        syncer.graduate(open)
+        syncer.markFullyCached(open)
         log.log(.info, "layer verified", ["layer": "\(layer)"])
     }
 
-    /// Taints the images of a false layer, and blames its indexer.
+    /// Taints the images of an invalid layer, and blames its indexer.
     func reject(_ open: OpenBlob) {
         let layer: Digest = open.blob.key.blob
         let indexer: String = images.store.trust.indexer(of: layer) ?? "unknown"
@@ -53,7 +53,7 @@ struct LayerProofs: Sendable {
         }
     }
 
-    /// Records that an indexer has vouched for a false layer.
+    /// Records that an indexer has attested an invalid layer.
     func blame(_ indexer: String, for layer: Digest) {
         do throws(SystemError) { try images.store.trust.distrust(indexer, for: layer) } catch {
             log.log(.warning, "distrust not written: the next worker will not know of it", ["error": "\(error)"])

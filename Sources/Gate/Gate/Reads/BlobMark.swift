@@ -51,7 +51,7 @@ final class BlobMark: Sendable {
     /// Takes the mark off a complete blob: from then on no process of ours is on its read path.
     func removeIfComplete() throws(SystemError) {
         try mounts.withLock { count throws(SystemError) in
-            if count == 0, blob.isGraduated { try engine.bypass(blob) }
+            if count == 0, blob.isFullyCached { try engine.bypass(blob) }
         }
     }
 

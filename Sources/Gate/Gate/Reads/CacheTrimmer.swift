@@ -8,7 +8,7 @@ final class CopiedPages: Sendable {
         var windows: CopiedWindows
         var isShared: Bool = false
         /// Whether the blob's mark must be removed when its readers stop advancing.
-        var isGraduationDeferred: Bool = false
+        var isUnmarkingDeferred: Bool = false
     }
 
     fileprivate let state: Mutex<State>
@@ -32,11 +32,11 @@ final class CopiedPages: Sendable {
     func noteShared() { state.withLock { $0.isShared = true } }
 
     /// Whether a complete blob keeps its mark for now. A download can finish long before its reader, whose remaining
-    /// reads would be invisible without the mark. `CacheTrimmer` lets the blob graduate when the reader stops.
-    func deferGraduation() -> Bool {
+    /// reads would be invisible without the mark. `CacheTrimmer` removes the mark when the reader stops.
+    func deferUnmarking() -> Bool {
         state.withLock { state in
-            state.isGraduationDeferred = trimmer.keepsMarks && state.windows.isAdvancing(now: .now)
-            return state.isGraduationDeferred
+            state.isUnmarkingDeferred = trimmer.keepsMarks && state.windows.isAdvancing(now: .now)
+            return state.isUnmarkingDeferred
         }
     }
 }
@@ -47,8 +47,8 @@ final class CacheTrimmer: Sendable {
     /// Time between two looks at the streams. A reader of 1 GB/s advances by 20 MB.
     private static let intervalMilliseconds: Int = 20
 
-    /// Whether a stream defers its blob's graduation. With FUSE it must not: that would keep a complete image dependent
-    /// on this process.
+    /// Whether a stream defers the removal of its blob's mark. With FUSE it must not: that would keep a complete image
+    /// dependent on this process.
     fileprivate let keepsMarks: Bool
     /// The handles of the blobs that have a stream.
     private let streams: Monitor<Set<UInt32>> = Monitor([])
@@ -81,11 +81,11 @@ final class CacheTrimmer: Sendable {
             }
             pages.state.withLock { $0.windows.removeDue() }
         }
-        let (isStreaming, graduates): (Bool, Bool) = pages.state.withLock { state in
+        let (isStreaming, endsDeferral): (Bool, Bool) = pages.state.withLock { state in
             let isOver: Bool = !state.windows.isAdvancing(now: .now)
-            return (state.windows.isStreaming, isOver && exchange(&state.isGraduationDeferred, with: false))
+            return (state.windows.isStreaming, isOver && exchange(&state.isUnmarkingDeferred, with: false))
         }
-        if graduates, blob.isGraduated { syncer.graduate(open) }
+        if endsDeferral, blob.isFullyCached { syncer.markFullyCached(open) }
         return isStreaming
     }
 }

@@ -2,7 +2,7 @@ import ChunkModel
 import LinuxSystem
 import Synchronization
 
-/// Makes chunks durable in batches, on a thread that no reader waits for, and lets complete blobs graduate.
+/// Makes chunks durable in batches, on a thread that no reader waits for, and unmarks complete blobs.
 final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
@@ -15,7 +15,7 @@ final class Syncer: Sendable {
     private static let delayMilliseconds = 2000
     private static let maxCompletions = 4096
     /// Called with a complete blob whose layer is not proven.
-    let onVouched = Mutex<@Sendable (OpenBlob) -> Void>({ _ in })
+    let onAttested = Mutex<@Sendable (OpenBlob) -> Void>({ _ in })
     private let state = Monitor(State())
     private let blobs: BlobTable
     private let counters: GateCounters
@@ -88,7 +88,7 @@ final class Syncer: Sendable {
     /// Syncs one blob now, if it has something to sync.
     func sync(_ open: OpenBlob) {
         do throws(StoreError) {
-            if try open.blob.sync() == .graduated { graduate(open) }
+            if try open.blob.sync() == .fullyCached { markFullyCached(open) }
         } catch {
             counters.add(.syncErrors)
             // chunkd takes all chunks that it brought for resident, so it must hear which ones are gone.
@@ -100,9 +100,9 @@ final class Syncer: Sendable {
     }
 
     /// Takes the mark off a complete blob.
-    func graduate(_ open: OpenBlob) {
-        if open.blob.isVouched { return onVouched.withLock { $0 }(open) }
-        if open.copied.deferGraduation() { return }
+    func markFullyCached(_ open: OpenBlob) {
+        if open.blob.isAttested { return onAttested.withLock { $0 }(open) }
+        if open.copied.deferUnmarking() { return }
         do throws(SystemError) {
             try open.mark.removeIfComplete()
             counters.add(.graduations)

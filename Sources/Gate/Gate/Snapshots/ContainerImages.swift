@@ -78,7 +78,7 @@ final class ContainerImages: Sendable {
 
     private func requireNative(_ digest: Digest) throws(StoreError) {
         _ = try images.store.records.path(of: digest)
-        guard try images.store.records.ordinaryParts(of: digest) == nil else {
+        guard try images.store.records.ociRecord(of: digest) == nil else {
             throw StoreError(.notFound, "image \(digest) is an OCI image", errno: ENOENT)
         }
     }

@@ -44,7 +44,7 @@ final class LayerMounts: Sendable {
         }
         let isUsable: Bool =
             found.count == ids.count && found.allSatisfy { Mount.isMountPoint($0.mountPath) }
-            && images.store.trust.falseLayer(among: found.flatMap(\.blobs)) == nil
+            && images.store.trust.invalidLayer(among: found.flatMap(\.blobs)) == nil
         return isUsable ? found : nil
     }
 
@@ -53,7 +53,7 @@ final class LayerMounts: Sendable {
     func dropCopies() {
         let settled: Monotonic = .now.subtracting(milliseconds: Self.firstStartMilliseconds)
         let blobs: [Blob] = mounted.withLock { $0.values.filter { $0.since < settled }.flatMap(\.image.blobs) }
-        for blob in blobs where blob.isGraduated { blob.data.dropCache() }
+        for blob in blobs where blob.isFullyCached { blob.data.dropCache() }
     }
 
     // MARK: With the turn

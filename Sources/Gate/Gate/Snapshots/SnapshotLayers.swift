@@ -58,8 +58,8 @@ final class SnapshotLayers: Sendable {
     // MARK: Adding
 
     func find(_ chain: Digest, of manifest: Digest) throws(StoreError) {
-        guard let archive: Digest = images.pulls.layer(chain, of: manifest) else { throw Self.missing(chain) }
-        _ = try store.layers.layer(archive)
+        guard let diffID: Digest = images.pulls.layer(chain, of: manifest) else { throw Self.missing(chain) }
+        _ = try store.layers.layer(diffID)
     }
 
     private static func missing(_ chain: Digest) -> StoreError {
@@ -107,7 +107,7 @@ final class SnapshotLayers: Sendable {
         let isThere: Bool = store.chain(of: image) != nil
         if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return }
         guard
-            let archive: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
+            let diffID: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
                 ?? (layer.isRestored ? images.pulls.anyLayer(layer.chain) : nil)
         else {
             if layer.isRestored, linked != nil, isThere,
@@ -121,13 +121,13 @@ final class SnapshotLayers: Sendable {
             try attempt("add snapshot \(layer.id)") { () throws(SystemError) in try links.link(layer.id, to: image) }
         }
         unwanted.withLock { $0[image] = nil }
-        if !isThere { try make(image, of: archive, layer) }
+        if !isThere { try make(image, of: diffID, layer) }
         images.pulls.noteAdded(image, of: layer.chain)
         if !layer.isRestored { try mounts.mount(layer.id, image) }
     }
 
-    private func make(_ image: Digest, of archive: Digest, _ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
-        let stored: OrdinaryParts.Layer = try store.layers.layer(archive)
+    private func make(_ image: Digest, of diffID: Digest, _ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
+        let stored: OCIImageRecord.Layer = try store.layers.layer(diffID)
         let bootstrap: [UInt8]
         do throws(StoreError) {
             bootstrap = try Bootstraps(store: store)
@@ -137,9 +137,9 @@ final class SnapshotLayers: Sendable {
             if !layer.isRestored { images.pulls.end([layer.manifest]) }
             throw error
         }
-        let parts = OrdinaryParts(
+        let parts = OCIImageRecord(
             snapshot: image, chain: layer.chain, bootstrap: SHA256.hash(bootstrap), layer: stored)
-        _ = try store.images.addOrdinary(parts, manifest: [], bootstrap: bootstrap)
+        _ = try store.images.addOCIImage(parts, manifest: [], bootstrap: bootstrap)
     }
 
     /// Whether chunkd knows an image through which it can fetch the layer.
@@ -148,14 +148,16 @@ final class SnapshotLayers: Sendable {
     }
 
     private func isComplete(_ image: Digest) throws(StoreError) -> Bool {
-        try images.blobs.load(image).blobs.allSatisfy(\.isGraduated)
+        try images.blobs.load(image).blobs.allSatisfy(\.isFullyCached)
     }
 
     // MARK: Mounting
 
     /// The number of incomplete layers; nil unless all are mounted. It needs no turn.
     func promise(_ ids: [UInt64]) -> Int? {
-        guard let incomplete = mounts.promise(ids)?.filter({ !$0.blobs.allSatisfy(\.isGraduated) }) else { return nil }
+        guard let incomplete = mounts.promise(ids)?.filter({ !$0.blobs.allSatisfy(\.isFullyCached) }) else {
+            return nil
+        }
         return incomplete.allSatisfy { store.chain(of: $0.digest).map(hasSource) == true } ? incomplete.count : nil
     }
 

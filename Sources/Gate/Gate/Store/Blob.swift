@@ -48,9 +48,9 @@ final class Blob: Sendable {
     private let index: File
     private let map: File
     private let durable: Mutex<Durable>
-    /// Whether the blob is the data of a layer that only an indexer has vouched for. It keeps its mark until the layer
+    /// Whether the blob is the data of a layer that only an indexer has attested. It keeps its mark until the layer
     /// is proven.
-    private let vouched: Atomic<Bool>
+    private let attested: Atomic<Bool>
     /// Held while the data file is synced. The kernel reports an error once per open file. So if two syncs ran at a
     /// time, one would take the other's lost chunks for durable.
     private let syncing = Mutex(())
@@ -63,7 +63,7 @@ final class Blob: Sendable {
         /// Whether the map on disk has chunks that are known to be damaged.
         var isMapAhead = false
         /// Whether the map on disk says complete.
-        var graduated: Bool
+        var fullyCached: Bool
         /// Number of failed syncs. Chunks that were written before one and would be recorded after it may be lost.
         var failures = 0
         /// The time of the last failed sync; nil once the page cache has forgotten the pages that it could not write.
@@ -82,9 +82,9 @@ final class Blob: Sendable {
     /// if there are any: the file may be marked by now.
     init(
         directory: File, path: String, key: ResidencyMap.Key, kept: (data: File?, reader: File?),
-        isVouched: Bool = false
+        isAttested: Bool = false
     ) throws(StoreError) {
-        vouched = Atomic(isVouched)
+        attested = Atomic(isAttested)
         self.key = key
         self.path = path + "/data"
         (index, map, data, reader, inode) = try attempt("open blob \(key.blob)") { () throws(SystemError) in
@@ -107,7 +107,7 @@ final class Blob: Sendable {
         let map = missing == 0 ? loaded.map : loaded.map.with(bits: bits, sequence: loaded.map.sequence)
         resident = ResidentSet(capacity: boundaries.count, bits: map.bits)
         touched = ResidentSet(capacity: boundaries.count)
-        durable = Mutex(Durable(map: map, isMapAhead: missing > 0, graduated: map.isComplete))
+        durable = Mutex(Durable(map: map, isMapAhead: missing > 0, fullyCached: map.isComplete))
         // A predecessor may have ended between a failed sync and the cleaning up in `beginWrite`.
         if !map.isComplete { data.dropCache() }
     }
@@ -341,20 +341,20 @@ final class Blob: Sendable {
     /// Whether a successful sync has covered a chunk.
     func isDurable(_ chunk: Int) -> Bool { durable.withLock { $0.map.bits[chunk / 8] >> UInt8(chunk % 8) & 1 == 1 } }
 
-    /// Whether the map on disk says that every chunk is there, and the layer of an ordinary image is proven.
-    var isGraduated: Bool { durable.withLock { $0.graduated } && !isVouched }
+    /// Whether the map on disk says that every chunk is there, and the layer of an OCI image is proven.
+    var isFullyCached: Bool { durable.withLock { $0.fullyCached } && !isAttested }
     var isComplete: Bool { resident.count == boundaries.count }
-    var isVouched: Bool { vouched.load(ordering: .acquiring) }
+    var isAttested: Bool { attested.load(ordering: .acquiring) }
     /// Notes that the layer is known only by an indexer's word.
-    func noteVouched() { vouched.store(true, ordering: .releasing) }
+    func noteAttested() { attested.store(true, ordering: .releasing) }
     /// Notes that the layer is what its indexer had said.
-    func noteProven() { vouched.store(false, ordering: .releasing) }
+    func noteProven() { attested.store(false, ordering: .releasing) }
 
     /// The result of a sync.
     enum SyncResult: Equatable, Sendable {
         case clean, synced
         /// The blob was synced and is now complete on disk: its mark may go.
-        case graduated
+        case fullyCached
     }
 
     /// Makes the resident chunks durable: data first, then the map (docs/internals/kernel.md, law 20). After an error every chunk
@@ -388,9 +388,9 @@ final class Blob: Sendable {
             let present = zip(snapshot.bits, resident.bits()).map { $0 & $1 }
             state.map = snapshot.with(bits: present, sequence: snapshot.sequence)
             state.isMapAhead = state.map != snapshot
-            let complete = state.map.isComplete && !state.graduated
-            if complete { state.graduated = true }
-            return complete ? .graduated : .synced
+            let complete = state.map.isComplete && !state.fullyCached
+            if complete { state.fullyCached = true }
+            return complete ? .fullyCached : .synced
         }
     }
 
@@ -419,7 +419,7 @@ final class Blob: Sendable {
             for chunk in chunks where resident.remove(chunk) {
                 bits[chunk / 8] &= ~(1 << UInt8(chunk % 8))
                 state.isMapAhead = true
-                state.graduated = false
+                state.fullyCached = false
             }
             state.map = state.map.with(bits: bits, sequence: state.map.sequence)
         }

@@ -86,7 +86,7 @@ final class BlobStore: Sendable {
         let folder = try attempt("open blob \(key.blob)") { () throws(SystemError) in try Directory.open(path) }
         let files = try files(kept.withLock { ($0[names.data], $0[names.reader]) }, of: path)
         let blob = try Blob(
-            directory: folder, path: path, key: key, kept: files, isVouched: trust.isVouched(blob: key))
+            directory: folder, path: path, key: key, kept: files, isAttested: trust.isAttested(blob: key))
         if blob.data !== files.0 || blob.reader !== files.1 {
             try attempt("pass blob \(key.blob) to the supervisor") { () throws(SystemError) in
                 try keep(names.data, blob.data)

@@ -71,14 +71,14 @@ final class ImageIndex: Sendable {
 
     private func read(_ image: Digest, into table: inout Table) {
         do throws(StoreError) {
-            let ordinary: OrdinaryParts? = try records.ordinaryParts(of: image)
+            let oci: OCIImageRecord? = try records.ociRecord(of: image)
             let digests: ManifestDigests =
-                if let ordinary { ordinary.digests } else { try records.manifestDigests(of: image) }
+                if let oci { oci.digests } else { try records.manifestDigests(of: image) }
             table.add(
                 image,
                 Parts(
-                    blobs: digests.blobs.map(StoreDirectory.name), layers: ordinary?.layers.map(\.archive) ?? [],
-                    chain: ordinary?.snapshotChain))
+                    blobs: digests.blobs.map(StoreDirectory.name), layers: oci?.layers.map(\.diffID) ?? [],
+                    chain: oci?.snapshotChain))
         } catch { table.unreadable[image] = error }
     }
 }

@@ -37,20 +37,20 @@ final class ImageRecords: Sendable {
         } catch { throw StoreError(.manifestMismatch, "image \(digest): \(error)", errno: EINVAL) }
     }
 
-    /// The record of an ordinary image; nil for an image of chunkd's own.
-    func ordinaryParts(of digest: Digest) throws(StoreError) -> OrdinaryParts? {
+    /// The record of an OCI image; nil for an image of chunkd's own.
+    func ociRecord(of digest: Digest) throws(StoreError) -> OCIImageRecord? {
         try parts(of: digest).flatMap { $0.isOfBuiltImage ? nil : $0 }
     }
 
     /// The record of an image whose manifest does not name its blobs; nil for any other.
-    private func parts(of digest: Digest) throws(StoreError) -> OrdinaryParts? {
+    private func parts(of digest: Digest) throws(StoreError) -> OCIImageRecord? {
         let path = directory.image(digest) + "/parts"
         guard Directory.exists(path) else { return nil }
         let bytes = try attempt("read the layers of image \(digest)") { () throws(SystemError) in
             // 2,048 layers × 136 bytes.
             try StoreFiles.read(path, limit: 512 << 10)
         }
-        guard let parts = OrdinaryParts(decoding: bytes), parts.manifest == digest else {
+        guard let parts = OCIImageRecord(decoding: bytes), parts.manifest == digest else {
             throw StoreError(.digestMismatch, "the record of image \(digest) is damaged", errno: EIO)
         }
         return parts

@@ -16,11 +16,11 @@ struct ImageStore {
         }
         let digests = try records.manifestDigests(of: digest)
         let opened: [Blob] = try digests.blobs.map(blobs.blob)
-        let parts: OrdinaryParts? = try records.ordinaryParts(of: digest)
+        let parts: OCIImageRecord? = try records.ociRecord(of: digest)
         if parts?.isOfModel != true { try Self.refuseFiles(among: opened, in: digest) }
         return StoredImage(
             digest: digest, digests: digests, directory: path, bootstrapSize: bootstrapSize, blobs: opened,
-            isOrdinary: parts != nil, isModel: parts?.isOfModel == true)
+            isOCI: parts != nil, isModel: parts?.isOfModel == true)
     }
 
     /// An image that cannot be loaded never hides the others (invariant I5).
@@ -70,13 +70,13 @@ struct ImageStore {
             }
             try StoreFiles.withMapped(copy) { map throws(StoreError) in try validate(map, sizes) }
             try Self.refuseFiles(among: try digests.blobs.map(blobs.blob), in: digest)
-            if names != nil { try Self.write(OrdinaryParts(built: digest, digests), in: directory) }
+            if names != nil { try Self.write(OCIImageRecord(built: digest, digests), in: directory) }
         }
     }
 
-    /// Adds an ordinary image whose layers are here. `bootstrap` was made of them.
+    /// Adds an OCI image whose layers are here. `bootstrap` was made of them.
     /// The file system of one layer has no manifest.
-    func addOrdinary(_ parts: OrdinaryParts, manifest: [UInt8], bootstrap: [UInt8]) throws(StoreError)
+    func addOCIImage(_ parts: OCIImageRecord, manifest: [UInt8], bootstrap: [UInt8]) throws(StoreError)
         -> StoredImage
     {
         try addImage(parts.manifest, manifest: manifest) { directory throws(StoreError) in
@@ -87,7 +87,7 @@ struct ImageStore {
         }
     }
 
-    private static func write(_ parts: OrdinaryParts, in directory: String) throws(StoreError) {
+    private static func write(_ parts: OCIImageRecord, in directory: String) throws(StoreError) {
         try attempt("add image \(parts.manifest)") { () throws(SystemError) in
             try StoreFiles.writeNew(directory + "/parts", parts.encoded())
         }

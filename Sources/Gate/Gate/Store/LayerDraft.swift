@@ -5,7 +5,7 @@ import Integrity
 import LinuxSystem
 import Zstandard
 
-/// A layer of an ordinary image that is being written: from the bytes of its archive come the file data in chunks, and
+/// A layer of an OCI image that is being written: from the bytes of its archive come the file data in chunks, and
 /// the headers.
 ///
 /// chunkgate divides and hashes the archive itself, so it trusts no other process about the content. Nothing is visible

@@ -5,7 +5,7 @@ import Integrity
 import LinuxSystem
 import Zstandard
 
-/// Layers of ordinary images: `layers/ARCHIVE/{headers.zst,index,sum}` has what the gate knows of a layer besides its file
+/// Layers of OCI images: `layers/ARCHIVE/{headers.zst,index,sum}` has what the gate knows of a layer besides its file
 /// data, which is a blob like any other. `index` is the digest of the blob's chunk index, or empty.
 struct LayerFiles {
     let layer: Digest

@@ -3,7 +3,7 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// Adds and opens the layers of ordinary images.
+/// Adds and opens the layers of OCI images.
 struct LayerStore {
     let directory: StoreDirectory
     let trust: LayerTrust
@@ -67,54 +67,56 @@ struct LayerStore {
         return blob
     }
 
-    /// Adds a layer without its data. `voucher` was checked, and `indexer` has signed it. Returns false, and
+    /// Adds a layer without its data. `attestation` was checked, and `indexer` has signed it. Returns false, and
     /// adds nothing, when the layer has no data and its headers are not its archive.
     /// - Parameter dropDraft: called before the layer's staged directory is replaced.
-    func addVouched(
-        _ voucher: LayerVoucher, by indexer: String, headers: File, index: File?, dropDraft: () -> Void = {}
+    func addAttested(
+        _ attestation: LayerAttestation, by indexer: String, headers: File, index: File?, dropDraft: () -> Void = {}
     ) throws(StoreError) -> Bool {
-        try Self.checkKind(of: voucher, index)
-        if let digest = voucher.index {
+        try Self.checkKind(of: attestation, index)
+        if let digest = attestation.index {
             guard let index else {
-                throw StoreError(.manifestMismatch, "layer \(voucher.archive) has no chunk index", errno: EINVAL)
+                throw StoreError(.manifestMismatch, "layer \(attestation.diffID) has no chunk index", errno: EINVAL)
             }
-            _ = try blobs.addBlob(.init(blob: voucher.archive, index: digest), index: index)
+            _ = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
         }
         dropDraft()
-        let files: LayerFiles = directory.layer(voucher.archive)
+        let files: LayerFiles = directory.layer(attestation.diffID)
         let temporary: String = files.staged.path
-        try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
+        try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
             _ = try StoreFiles.stage(files.path)
-            if voucher.index != nil {
+            if attestation.index != nil {
                 try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8))
-                try StoreFiles.writeNew(temporary + "/key", Array((voucher.keyID?.hex ?? "").utf8))
+                try StoreFiles.writeNew(temporary + "/key", Array((attestation.keyID?.hex ?? "").utf8))
             }
-            try StoreFiles.writeNew(temporary + "/index", Array((voucher.index?.hex ?? "").utf8))
+            try StoreFiles.writeNew(temporary + "/index", Array((attestation.index?.hex ?? "").utf8))
         }
-        if voucher.isOfFile {
-            try attempt("add layer \(voucher.archive)") { () throws(SystemError) in
+        if attestation.isOfFile {
+            try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
                 try StoreFiles.writeNew(temporary + "/headers.zst", [])
-                try placeLayer(voucher.archive)
+                try placeLayer(attestation.diffID)
             }
             return true
         }
         try StoreFiles.copyChecked(
-            headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: voucher.headers)
+            headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: attestation.headers)
         // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
         defer { try? Directory.removeFlat(temporary) }
-        if voucher.index == nil, try !files.staged.headersAreWholeArchive() { return false }
+        if attestation.index == nil, try !files.staged.headersAreWholeArchive() { return false }
         // Headers that cannot be read would be in the way of the archive itself.
         try files.staged.eachEntry { _ in }
-        try attempt("add layer \(voucher.archive)") { () throws(SystemError) in try placeLayer(voucher.archive) }
+        try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in try placeLayer(attestation.diffID) }
         return true
     }
 
     /// Requires that a file has a chained index which ends in its digest and size, and that an archive has none.
-    private static func checkKind(of voucher: LayerVoucher, _ index: File?) throws(StoreError) {
+    private static func checkKind(of attestation: LayerAttestation, _ index: File?) throws(StoreError) {
         var file: FileContent?
-        if let index, let digest: Digest = voucher.index { file = try Blob.decodeIndex(index, expecting: digest).file }
-        guard file?.layerID == (voucher.isOfFile ? voucher.archive : nil) else {
-            throw StoreError(.invalidIndex, "the index does not describe layer \(voucher.archive)", errno: EINVAL)
+        if let index, let digest: Digest = attestation.index {
+            file = try Blob.decodeIndex(index, expecting: digest).file
+        }
+        guard file?.layerID == (attestation.isOfFile ? attestation.diffID : nil) else {
+            throw StoreError(.invalidIndex, "the index does not describe layer \(attestation.diffID)", errno: EINVAL)
         }
     }
 
@@ -128,16 +130,16 @@ struct LayerStore {
     }
 
     /// A layer's record; `.notFound` when the layer is not here, or damaged, so that it has to be brought again.
-    func layer(_ layer: Digest) throws(StoreError) -> OrdinaryParts.Layer {
+    func layer(_ layer: Digest) throws(StoreError) -> OCIImageRecord.Layer {
         guard try attempt("layer \(layer)", { () throws(SystemError) in try directory.layer(layer).isWhole() }) else {
             throw StoreError(.notFound, "the metadata of layer \(layer) is damaged", errno: ENOENT)
         }
-        guard let index = try directory.layer(layer).indexDigest() else { return .init(archive: layer, index: nil) }
+        guard let index = try directory.layer(layer).indexDigest() else { return .init(diffID: layer, index: nil) }
         do throws(StoreError) { _ = try blobs.blob(.init(blob: layer, index: index)) } catch {
             guard error.isDamage else { throw error }
             throw StoreError(.notFound, "the data of layer \(layer) is not on this node: \(error)", errno: ENOENT)
         }
-        return .init(archive: layer, index: index)
+        return .init(diffID: layer, index: index)
     }
 
     /// The headers of a layer, as they are on disk.
@@ -149,10 +151,10 @@ struct LayerStore {
     }
 
     /// The chunk index of a layer's blob.
-    func index(of layer: OrdinaryParts.Layer) throws(StoreError) -> File? {
+    func index(of layer: OCIImageRecord.Layer) throws(StoreError) -> File? {
         guard let index = layer.index else { return nil }
-        let path = directory.blob(.init(blob: layer.archive, index: index)) + "/index.caibx"
-        return try attempt("layer \(layer.archive)") { () throws(SystemError) in try File(path: path, flags: O_RDONLY) }
+        let path = directory.blob(.init(blob: layer.diffID, index: index)) + "/index.caibx"
+        return try attempt("layer \(layer.diffID)") { () throws(SystemError) in try File(path: path, flags: O_RDONLY) }
     }
 
     /// Checks a complete blob against its layer's digest. If it is right, the layer needs no indexer's word any more.

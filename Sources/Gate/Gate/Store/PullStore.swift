@@ -51,7 +51,7 @@ final class PullStore: Sendable {
     }
 
     static func encode(_ layers: [PullTable.Layer], of manifest: Digest) -> [UInt8] {
-        let body: [UInt8] = layers.flatMap { $0.chain.rawBytes + $0.archive.rawBytes }
+        let body: [UInt8] = layers.flatMap { $0.chain.rawBytes + $0.diffID.rawBytes }
         return body + SHA256.hash(Array("chunkd-pull 1\0".utf8) + manifest.rawBytes + body).rawBytes
     }
 
@@ -59,8 +59,8 @@ final class PullStore: Sendable {
     static func decode(_ bytes: [UInt8], of manifest: Digest) -> [PullTable.Layer]? {
         var reader = ByteReader(bytes)
         var layers: [PullTable.Layer] = []
-        while let chain = reader.digest(), let archive = reader.digest() {
-            layers.append(PullTable.Layer(chain: chain, archive: archive))
+        while let chain = reader.digest(), let diffID = reader.digest() {
+            layers.append(PullTable.Layer(chain: chain, diffID: diffID))
         }
         return encode(layers, of: manifest) == bytes ? layers : nil
     }

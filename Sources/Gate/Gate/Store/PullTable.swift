@@ -8,7 +8,7 @@ import LinuxSystem
 struct PullTable {
     struct Layer: Equatable {
         let chain: Digest
-        let archive: Digest
+        let diffID: Digest
     }
 
     /// By manifest: the layers that the image may use, lowest first.
@@ -22,7 +22,7 @@ struct PullTable {
     var count: Int { pulls.count }
     var manifests: [Digest] { Array(pulls.keys) }
     /// The layers that must stay although they may have no snapshot yet.
-    var pendingLayers: Set<Digest> { Set(pending.keys.flatMap { pulls[$0] ?? [] }.map(\.archive)) }
+    var pendingLayers: Set<Digest> { Set(pending.keys.flatMap { pulls[$0] ?? [] }.map(\.diffID)) }
 
     subscript(manifest: Digest) -> [Layer]? { pulls[manifest] }
     func manifests(listing chain: Digest) -> Set<Digest> { listers[chain] ?? [] }

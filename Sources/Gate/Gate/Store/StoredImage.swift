@@ -10,12 +10,12 @@ struct StoredImage: Sendable {
     /// The blobs in device slot order. A blob may occur twice.
     let blobs: [Blob]
     /// Whether its metadata comes from the headers of layers.
-    let isOrdinary: Bool
-    /// Whether it is an ordinary image that was made of a `FileList`.
+    let isOCI: Bool
+    /// Whether it is an OCI image that was made of a `FileList`.
     let isModel: Bool
 
     /// The blobs whose layers it relies on. A built image may share them, but has its own metadata.
-    var layers: [Blob] { isOrdinary ? blobs : [] }
+    var layers: [Blob] { isOCI ? blobs : [] }
     var bootstrapPath: String { directory + "/bootstrap.erofs" }
     /// The directory on which the gate mounts the image.
     var mountPath: String { directory + "/mnt" }
@@ -29,5 +29,5 @@ struct StoredImage: Sendable {
     var isLargeModel: Bool { isModel && blobs.contains { $0.boundaries.rawSize >= Self.largeFileSize } }
     /// Whether a new mount should bypass the page cache of the backing files (docs/internals/kernel.md, law 28). That is
     /// safe only for synced data.
-    var isReadDirectly: Bool { isLargeModel && fitsLoopDevices && blobs.allSatisfy(\.isGraduated) }
+    var isReadDirectly: Bool { isLargeModel && fitsLoopDevices && blobs.allSatisfy(\.isFullyCached) }
 }

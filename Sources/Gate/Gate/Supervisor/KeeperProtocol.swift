@@ -36,7 +36,7 @@ enum KeptName {
     static let recovering = "recovering"
     static let listener = "listener"
     /// Device and inode of the listener's socket file.
-    static let listenerPlace = "listener.place"
+    static let listenerIdentity = "listener.place"
     /// The socket that containerd calls.
     static let containerd = "containerd"
     /// The socket on which chunkd of earlier releases served containerd itself.
@@ -54,7 +54,7 @@ enum KeptName {
 
     /// Names that are needed only while a worker starts.
     static let ofStart = Set(
-        [journal, recovering, listener, listenerPlace, lock, requests, requestsRoot] + ports)
+        [journal, recovering, listener, listenerIdentity, lock, requests, requestsRoot] + ports)
 
     static func group(_ number: Int) -> String { "group.\(number)" }
 

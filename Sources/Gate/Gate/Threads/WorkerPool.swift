@@ -27,14 +27,14 @@ final class WorkerPool: Sendable {
 
     private struct State {
         var urgent: Queue = Queue()
-        var ordinary: Queue = Queue()
+        var normal: Queue = Queue()
         var running: Int = 0
         var threads: Int = 0
 
-        var waiting: Int { urgent.count + ordinary.count }
+        var waiting: Int { urgent.count + normal.count }
 
         mutating func take() -> Job? {
-            guard let job: Job = urgent.popFirst() ?? ordinary.popFirst() else { return nil }
+            guard let job: Job = urgent.popFirst() ?? normal.popFirst() else { return nil }
             running += 1
             return job
         }
@@ -74,7 +74,7 @@ final class WorkerPool: Sendable {
         var newThread: Int?
         let isQueued: Bool = state.withLock { state in
             guard state.waiting < capacity else { return false }
-            if isUrgent { state.urgent.append(job) } else { state.ordinary.append(job) }
+            if isUrgent { state.urgent.append(job) } else { state.normal.append(job) }
             if state.waiting + state.running > state.threads, state.threads < threads.upperBound {
                 newThread = state.threads
                 state.threads += 1

@@ -57,7 +57,7 @@ extension GateCore {
             for blob in image.blobs {
                 let open = blobs.open(blob)
                 do throws(SystemError) {
-                    if blob.isGraduated {
+                    if blob.isFullyCached {
                         // The mark may have outlived the process that was about to remove it.
                         try engine.unmark(blob.data, in: open.shard)
                     } else {

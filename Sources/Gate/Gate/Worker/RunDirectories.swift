@@ -61,7 +61,7 @@ struct RunDirectories {
     func listen(agent: AgentUser?, kept: [String: File], keeper: KeeperClient) throws(SystemError)
         -> PacketSocket
     {
-        if let file = kept[KeptName.listener], let place = kept[KeptName.listenerPlace], isThere(place) {
+        if let file = kept[KeptName.listener], let place = kept[KeptName.listenerIdentity], isThere(place) {
             return PacketSocket(owning: file)
         }
         do throws(SystemError) { return try bind(agent, keeper) } catch {
@@ -81,7 +81,7 @@ struct RunDirectories {
         let place = try File.memory(name: "chunkgate-listener")
         try place.writeAll(try identity(), at: 0)
         try keeper.store(KeptName.listener, socket.file)
-        try keeper.store(KeptName.listenerPlace, place)
+        try keeper.store(KeptName.listenerIdentity, place)
         return socket
     }
 

@@ -223,7 +223,7 @@ actor Preheater {
         let manifest: ResolvedManifest = try await images.resolver.resolve(item.name, for: nil).manifest
         try Task.checkCancellation()
         // chunksnap mounts any image that the gate has, which would defeat that setting.
-        if case .ordinary = manifest.content, !manifest.isModel, settings.snapshotter.enabled,
+        if case .oci = manifest.content, !manifest.isModel, settings.snapshotter.enabled,
             settings.snapshotter.unpackedImages.contains(where: { $0.matches(item.image.name) })
         {
             throw AgentError(.conflict, "containerd pulls \(item.image.name) itself: it is in snapshotter.unpacked")

@@ -25,7 +25,7 @@ final class ContainerPuller: Sendable {
     typealias Wait = @Sendable (_ elapsed: Duration) -> Bool
 
     /// How far a request has come.
-    private enum Stage { case whole, lowerLayers, left }
+    private enum Stage { case full, lowerLayers, left }
 
     /// Time between two looks at a download.
     private static let pollInterval: Duration = .milliseconds(200)
@@ -86,11 +86,11 @@ final class ContainerPuller: Sendable {
             var facts: PullPlan.Facts = await images.containers.pullFacts(reference)
             facts.mayWait = wait != nil
             let manifest: ResolvedManifest = try await manifest(for: request, reference, facts)
-            if case .ordinary = manifest.content { kind = .oci } else { kind = .native }
+            if case .oci = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
             await images.recordIndexes(of: manifest.digest)
             switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) {
-            case .whole: break
+            case .full: break
             case .lowerLayers: return Result(outcome: .mounted)
             case .left:
                 count(.pulling)
@@ -128,11 +128,11 @@ final class ContainerPuller: Sendable {
         if facts.isNative {
             // Each name has its own flight, since it has to be recorded.
             try await downloads.run("\(name) \(manifest.digest)", work)
-            return .whole
+            return .full
         }
         guard let wait else {
             try await work()
-            return .whole
+            return .full
         }
         // Another repository may be slower, or not serve the image.
         func key(from chain: Digest?) -> String {
@@ -156,7 +156,7 @@ final class ContainerPuller: Sendable {
         try await withThrowingTaskGroup(of: Stage.self) { [images] group in
             group.addTask {
                 try await download.wait()
-                return .whole
+                return .full
             }
             group.addTask {
                 let start: ContinuousClock.Instant = .now
@@ -183,8 +183,8 @@ final class ContainerPuller: Sendable {
         var facts: PullPlan.Facts = known
         facts.isRateLimited = isCounted && dockerHubLimitedUntil.withLock { $0.map { .now < $0 } ?? false }
         let plan: PullPlan = PullPlan(facts)
-        let isLeftIfOrdinary: Bool = plan.method == .containerd && request.chain == nil
-        if isLeftIfOrdinary, note != nil || isCounted, await isOrdinary(request, reference) {
+        let isLeftIfOCI: Bool = plan.method == .containerd && request.chain == nil
+        if isLeftIfOCI, note != nil || isCounted, await isOCI(request, reference) {
             throw LeftToContainerd(plan)
         }
         if let bytes = note?.manifest {
@@ -194,9 +194,9 @@ final class ContainerPuller: Sendable {
         }
         return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestPatience) {
             let document: RawManifest = try await images.containers.document(digest, by: reference)
-            if document.isOrdinary {
-                manifests.noteOrdinary(digest, in: reference)
-                if isLeftIfOrdinary { throw LeftToContainerd(plan) }
+            if document.isOCI {
+                manifests.noteOCIImage(digest, in: reference)
+                if isLeftIfOCI { throw LeftToContainerd(plan) }
             }
             if document.isModel {
                 var artifact: PullPlan.Facts = known
@@ -227,7 +227,7 @@ final class ContainerPuller: Sendable {
         var facts: PullPlan.Facts = PullPlan.Facts()
         facts.obstacle = "\(error)"
         let plan: PullPlan = (error as? LeftToContainerd)?.plan ?? PullPlan(facts)
-        count(.ordinary)
+        count(.oci)
         images.containers.log(plan, ImageResolver.canonical(reference), request.manifestDigest)
         return Result(
             outcome: outcome,
@@ -241,10 +241,10 @@ final class ContainerPuller: Sendable {
         if request.chain == nil {
             // chunkd can parse the manifest of every image that it has built.
             if error is LeftToContainerd || ControlError.from(error).code == .unsupported { return .oci }
-            if manifests.find(request.manifestDigest, in: reference)?.isOrdinary == true { return .oci }
+            if manifests.find(request.manifestDigest, in: reference)?.isOCI == true { return .oci }
             // A registry that limits manifests, or has lost some, may still serve layers. One that rejects chunkd does not.
             let mayServeLayers: Bool = !(error is RegistryError) || transientCause(of: error, reference) != nil
-            if mayServeLayers, await isOrdinary(request, reference) { return .oci }
+            if mayServeLayers, await isOCI(request, reference) { return .oci }
         }
         // A native image that is damaged or of a later version.
         return (error as? AgentError)?.code == .image ? .native : .unknown
@@ -289,8 +289,8 @@ final class ContainerPuller: Sendable {
     /// Whether an earlier manifest or the image's first layer shows that chunkd did not build it. A bootstrap begins with
     /// 1,024 zeros (EROFS), an archive with the mark of its compression or a file's name. False when the layer cannot
     /// be read.
-    private func isOrdinary(_ request: ContainerPullRequest, _ reference: Reference) async -> Bool {
-        if let note = manifests.find(request.manifestDigest, in: reference) { return note.isOrdinary }
+    private func isOCI(_ request: ContainerPullRequest, _ reference: Reference) async -> Bool {
+        if let note = manifests.find(request.manifestDigest, in: reference) { return note.isOCI }
         guard let layer = request.firstLayer else { return false }
         let seen: Monitor<UInt8?> = Monitor(nil)
         do {
@@ -304,7 +304,7 @@ final class ContainerPuller: Sendable {
             }
         } catch { return false }
         guard let first = seen.withLock({ $0 }), first != 0 else { return false }
-        manifests.noteOrdinary(request.manifestDigest, in: reference)
+        manifests.noteOCIImage(request.manifestDigest, in: reference)
         return true
     }
 }

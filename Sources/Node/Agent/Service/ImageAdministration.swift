@@ -30,7 +30,7 @@ struct ImageAdministration {
     func pin(_ request: PinRequest) async throws -> PinReply {
         try await images.sync.waitUntilSynced()
         let digest = try await images.resolver.storedDigest(request.reference)
-        if request.pinned { try await images.opener.makeWhole(digest) }
+        if request.pinned { try await images.opener.makeComplete(digest) }
         try await images.evictor.setPinned(digest, request.pinned)
         return PinReply(reference: request.reference, manifestDigest: digest, pinned: request.pinned)
     }

@@ -26,7 +26,7 @@ final class NodeStatus: Sendable {
     private let pipeline: FetchPipeline
     private let metrics: AgentMetrics
     private let cluster: ClusterNode?
-    /// Nil unless ordinary images are mirrored.
+    /// Nil unless OCI images are mirrored.
     private let mirror: MirrorEndpoint?
     /// Nil when scrubbing is off.
     private let scrubber: Scrubber?
@@ -98,7 +98,7 @@ final class NodeStatus: Sendable {
         metrics.mirror(counters)
         fill(&reply, counters)
         reply.images = (try? await summaries()) ?? []
-        reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.graduated))
+        reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.fullyCached))
         return summarized(reply, preheat, adding: KernelDoctor.problems(counters))
     }
 

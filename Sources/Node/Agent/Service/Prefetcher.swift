@@ -89,7 +89,7 @@ struct Prefetcher {
                 reference, manifest, "\(outcome.failed) of \(chunks) chunks are missing", since: start)
         }
         // Layers that were missing and are complete have come as a whole.
-        let missing = Set(resolved.missingLayers.map(\.archive))
+        let missing = Set(resolved.missingLayers.map(\.diffID))
         let whole = info.blobs.filter { missing.contains($0.digest) && $0.residentCount == $0.chunkCount }
         var reply: PrefetchReply = PrefetchReply(
             reference: reference, manifestDigest: manifest.digest, chunks: chunks,

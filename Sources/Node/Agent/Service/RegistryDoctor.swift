@@ -10,7 +10,7 @@ import RegistryClient
 struct RegistryDoctor {
     let registry: RegistryClient
     let catalogue: Catalogue
-    /// Registries whose ordinary images chunkd mirrors.
+    /// Registries whose OCI images chunkd mirrors.
     let mirrored: [String]
 
     /// Limit of registries that are asked. All are asked at once.

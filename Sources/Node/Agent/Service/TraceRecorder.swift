@@ -35,7 +35,7 @@ final class TraceRecorder: Sendable {
     func record(_ request: TraceRequest, progress: @escaping ControlCall.Progress) async throws -> TraceReply {
         try await images.sync.waitUntilSynced()
         let (found, name) = try await images.resolver.resolve(request.reference, for: nil)
-        // Only then the chunks of an ordinary image are known.
+        // Only then the chunks of an OCI image are known.
         let manifest = try await images.opener.pull(found)
         try begin(manifest.digest, request.reference)
         defer { recordings.withLock { $0[manifest.digest] = nil } }

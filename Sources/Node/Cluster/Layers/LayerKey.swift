@@ -16,8 +16,8 @@ package struct LayerKey: Hashable, Sendable {
     package init(secret: Digest) { self.secret = secret }
 
     /// - Parameter sample: the bytes in `sampleRange`. Wrong ones give a key that matches nobody else's.
-    package init(host: String, _ layer: OrdinaryImage.Layer, sample: [UInt8]) {
-        let names: [UInt8] = layer.descriptor.digest.rawBytes + layer.archive.rawBytes
+    package init(host: String, _ layer: OCIImage.Layer, sample: [UInt8]) {
+        let names: [UInt8] = layer.descriptor.digest.rawBytes + layer.diffID.rawBytes
         secret = SHA256.hash(Array("chunkd layer key 1\0\(host)\0".utf8) + names + sample)
     }
 

@@ -17,7 +17,7 @@ package struct PeerBlob: Sendable {
     /// The chunks that the plan's base has too.
     private var copies: [Int: DeltaBase] = [:]
 
-    /// The id covers the index's digest, so a false index never leads to an honest peer.
+    /// The id covers the index's digest, so an invalid index never leads to an honest peer.
     package init(_ blob: BlobKey, index: ChunkIndex, key: LayerKey) {
         (id, self.index, self.key) = (key.id(of: blob), index, key.key)
     }

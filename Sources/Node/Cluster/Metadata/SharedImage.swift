@@ -19,7 +19,7 @@ struct SharedImage {
     /// The key of each blob: the image's, or a model file's own.
     let blobKeys: [ManifestKey?]
     /// The digests of its parts, by their numbers on the wire: the bootstrap, then chunk index and seek table of each
-    /// blob. Nil where a raw blob has no seek table. An ordinary image has none.
+    /// blob. Nil where a raw blob has no seek table. An OCI image has none.
     let digests: [Digest?]
     /// Opens the parts that are here.
     var parts: [Digest: Opener] = [:]
@@ -31,7 +31,7 @@ struct SharedImage {
         _ image: Digest, from repository: String, keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
         fileKeys: [Digest: ManifestKey]
     ) {
-        identity = ImageIdentity(id: .wholeImage(image, key: key), publicRepository: key == nil ? repository : nil)
+        identity = ImageIdentity(id: .partSet(image, key: key), publicRepository: key == nil ? repository : nil)
         blobKeys = keys.map { fileKeys[$0.blob] ?? key }
         blobs = zip(keys, blobKeys).map { WireID.blob($0.blob, index: $0.index, key: $1) }
         (self.repository, self.keys, self.digests, self.key) = (repository, keys, digests, key)

@@ -2,7 +2,7 @@ import ChunkModel
 import Integrity
 import OCISpec
 
-/// The compressed layers of an ordinary image in pieces, which nodes that pull the image divide among themselves:
+/// The compressed layers of an OCI image in pieces, which nodes that pull the image divide among themselves:
 /// docs/internals/formats/lazy.md, "Full pulls among peers". A value.
 package struct LayerPieces: Sendable {
     /// Bytes per piece. A layer ends with a shorter one.

@@ -13,7 +13,7 @@ package protocol PartProvider: Sendable {
     /// - Parameters:
     ///   - mayFetch: the rendezvous names this node, so it should fetch a missing part if it can.
     ///   - wait: limit of the wait for a part that is being fetched.
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer
     /// Verifies or withdraws a part that a peer found corrupt.
     func handleComplaint(about number: Int, from peer: NodeName) async
 }
@@ -59,7 +59,7 @@ package struct PartResidency: Sendable, Equatable {
 }
 
 /// The answer to a peer's request for a blob.
-package enum WholeAnswer: Sendable {
+package enum PartAnswer: Sendable {
     /// The blob is here, from `offset` on in the file. `ended` is called when it was sent, or was not.
     case here(File, from: UInt64 = 0, ended: @Sendable (_ isSent: Bool) -> Void)
     /// This node is fetching it.

@@ -31,7 +31,7 @@ package struct PartSet: Sendable {
 
     /// The config and layers of an image in the manifest's order, each digest once.
     package init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?) {
-        id = .wholeImage(manifest, key: key)
+        id = .partSet(manifest, key: key)
         self.key = key
         kind = .imageBlobs
         contents = .listed(blobs, digests: blobs.map(\.digest))

@@ -171,7 +171,7 @@ package final class PartTable: Sendable {
         let mayFetch: Bool =
             request.fetch && ContentIndex.mayAsk(peer, view.own, parts.id, segment: part.tree ?? UInt64(number))
         let wait: Duration = mayFetch || parts.kind != .imageBlobs ? min(request.wait, PeerProtocol.maxWait) : .zero
-        let answer: WholeAnswer = await provider.read(number, mayFetch: mayFetch, wait: wait)
+        let answer: PartAnswer = await provider.read(number, mayFetch: mayFetch, wait: wait)
         switch answer {
         case .absent: return nil
         case .coming where !mayFetch && wait == .zero && parts.kind != .filePieces: return nil

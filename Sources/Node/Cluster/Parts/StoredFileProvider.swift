@@ -18,7 +18,7 @@ struct StoredFileProvider: PartProvider {
         PartResidency(swarm.map { $0.isComplete && $0.file != nil ? .stored : .lazy } ?? .gone)
     }
 
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) -> PartAnswer {
         guard let swarm, let stored = swarm.file, file.chunks(of: number).allSatisfy(swarm.isResident) else {
             return .absent
         }

@@ -66,7 +66,7 @@ final class ImageLookup: Sendable {
                 let found: (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8]) =
                     try await registry.imageManifest(in: named, of: reference, platform: platform)
                 for key in [nil, ManifestKey(manifest: found.bytes)] {
-                    ids[WireID.wholeImage(found.descriptor.digest, key: key)] = found.descriptor.digest
+                    ids[WireID.partSet(found.descriptor.digest, key: key)] = found.descriptor.digest
                 }
             } catch {
                 guard error.code == .noMatchingPlatform else { throw error }

@@ -15,7 +15,7 @@ struct BulkJobs {
     /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
     var hydrationAllowed: Set<UInt64>?
     private var jobs: [BulkJob] = []
-    /// Hydration jobs that wait for their time or for a place. They cost a miss nothing.
+    /// Hydration jobs that wait for their time or for a slot. They cost a miss nothing.
     private var resting = RestingJobs()
     private var pacer: HydrationPacer
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.

@@ -19,9 +19,9 @@ struct BlobImages {
         var repositories: [Repository]
         /// The description of the blob from the image's manifest.
         var given: BlobDescription
-        /// False while the places of a layer are suspected of leading to wrong bytes.
-        var usesPlaces = true
-        var description: BlobDescription { usesPlaces ? given : given.withoutPlaces }
+        /// False while the checkpoints of a layer are suspected of leading to wrong bytes.
+        var usesCheckpoints = true
+        var description: BlobDescription { usesCheckpoints ? given : given.withoutCheckpoints }
         var manifest: Digest { given.manifest }
 
         fileprivate var group: Group {
@@ -142,7 +142,9 @@ struct BlobImages {
         }
     }
 
-    mutating func usePlaces(_ isUsed: Bool, in manifest: Digest) { change(manifest) { $0.usesPlaces = isUsed } }
+    mutating func useCheckpoints(_ isUsed: Bool, in manifest: Digest) {
+        change(manifest) { $0.usesCheckpoints = isUsed }
+    }
 
     private mutating func change(_ manifest: Digest, _ body: (inout Image) -> Void) {
         guard let serial = serials[manifest], var image = images[serial] else { return }

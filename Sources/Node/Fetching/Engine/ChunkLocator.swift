@@ -11,10 +11,10 @@ struct ChunkLocator: Sendable {
     let peers: (any PeerFetcher)?
     let metrics: AgentMetrics
 
-    /// Asks the catalogue for other places of these chunks.
-    func places(of chunks: [(key: ChunkKey, digest: Digest)]) async -> [(ChunkKey, [ChunkPlace])] {
-        var found: [[ChunkPlace]] = []
-        do throws(CatalogueError) { found = try await catalogue.places(of: chunks.map(\.digest)) } catch {
+    /// Asks the catalogue for other locations of these chunks.
+    func locations(of chunks: [(key: ChunkKey, digest: Digest)]) async -> [(ChunkKey, [ChunkLocation])] {
+        var found: [[ChunkLocation]] = []
+        do throws(CatalogueError) { found = try await catalogue.locations(of: chunks.map(\.digest)) } catch {
             // The error can be ignored: the registry still has the chunks.
             metrics.catalogueErrors[error.reason].increment()
         }
@@ -31,15 +31,15 @@ struct ChunkLocator: Sendable {
         }
     }
 
-    /// The resident copies among the places of each chunk, and the peers to ask for it.
+    /// The resident copies among the locations of each chunk, and the peers to ask for it.
     /// - Parameter expectsSources: more repositories may become known, so no refusal is final.
     func sources(
-        for answers: [(key: ChunkKey, places: [ChunkPlace])], _ book: BlobBook, _ scheduler: FetchScheduler,
+        for answers: [(key: ChunkKey, locations: [ChunkLocation])], _ book: BlobBook, _ scheduler: FetchScheduler,
         expectsSources: Bool = false
     ) -> [LocatedChunk] {
         var plans = plans(for: answers.map(\.key), book, scheduler)
         for number in plans.indices where expectsSources { plans[number].expectsPeer = true }
-        return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.places, book)) }
+        return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.locations, book)) }
     }
 
     /// Chooses the peers to ask, with one plan per chunk. Neighbours in the list that are of one blob are planned
@@ -62,13 +62,13 @@ struct ChunkLocator: Sendable {
         return plans
     }
 
-    private func locals(of key: ChunkKey, _ places: [ChunkPlace], _ book: BlobBook) -> [FetchSource] {
+    private func locals(of key: ChunkKey, _ locations: [ChunkLocation], _ book: BlobBook) -> [FetchSource] {
         var sources: [FetchSource] = []
-        for place in places {
-            guard let id = book.existing(place.blob), id != key.blob || place.chunk != key.chunk,
-                book[id].handle != nil, book[id].isResident(place.chunk)
+        for location in locations {
+            guard let id = book.existing(location.blob), id != key.blob || location.chunk != key.chunk,
+                book[id].handle != nil, book[id].isResident(location.chunk)
             else { continue }
-            sources.append(.local(ChunkKey(id, place.chunk)))
+            sources.append(.local(ChunkKey(id, location.chunk)))
             // Two copies are enough: if both are damaged, the registry is asked.
             if sources.count == 2 { break }
         }

@@ -172,7 +172,8 @@ package final class FetchEngine {
             guard let id = book.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
             misses.follow(ChunkKey(id, chunk), of: book[id], within: asker)
         case .repair(let key, let chunks, let completion): repair(key, chunks, completion)
-        case .share(let chunk, let blob, let places, let completion): share(chunk, of: blob, with: places, completion)
+        case .share(let chunk, let blob, let locations, let completion):
+            share(chunk, of: blob, with: locations, completion)
         case .question(let answer): answer(self)
         case .stop:
             ranges.cancelAll()
@@ -231,7 +232,7 @@ package final class FetchEngine {
         if book[id].earlyMisses?.append(chunk) == nil { readAhead(id, chunk, isMiss: true) }
     }
 
-    private func noteLocated(_ answers: [(key: ChunkKey, places: [ChunkPlace])]) {
+    private func noteLocated(_ answers: [(key: ChunkKey, locations: [ChunkLocation])]) {
         tellDescribed()
         perform(.located(locator.sources(for: answers, book, scheduler, expectsSources: describing > 0)))
         for (key, _) in answers {
@@ -284,7 +285,7 @@ package final class FetchEngine {
     }
 
     /// Looks up the collected chunks at once, so that they are fetched together. With only one blob on the node, the
-    /// catalogue has no other places for them.
+    /// catalogue has no other locations for them.
     private func locate() {
         while !toLocate.isEmpty {
             tellDescribed()
@@ -299,10 +300,10 @@ package final class FetchEngine {
                 book[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
             }
             Task { [locator, pipeline, formLookup = formLookups.last] in
-                let places: [(ChunkKey, [ChunkPlace])] = await locator.places(of: asked)
+                let locations: [(ChunkKey, [ChunkLocation])] = await locator.locations(of: asked)
                 // Otherwise a repository that is gone could fail the chunk before the others are known.
                 await formLookup?.value
-                pipeline.post(.located(places))
+                pipeline.post(.located(locations))
             }
         }
     }
@@ -333,8 +334,8 @@ package final class FetchEngine {
 
     private func noteRangeEnded(_ id: UInt64, _ delivered: Int, _ end: RangeEnd) {
         if let request: SourceRequest = ranges.remove(id) {
-            if let isUsed: Bool = end.usesPlaces {
-                change([request.blob]) { $0.usePlaces(isUsed, in: request.description.manifest) }
+            if let isUsed: Bool = end.usesCheckpoints {
+                change([request.blob]) { $0.useCheckpoints(isUsed, in: request.description.manifest) }
             }
             let plan: RangePlan = request.plan
             if end.isDamaged, delivered < plan.chunks.count {
@@ -528,12 +529,12 @@ package final class FetchEngine {
     }
 
     private func share(
-        _ chunk: Int, of blob: BlobKey, with places: [ChunkPlace], _ completion: @escaping @Sendable () -> Void
+        _ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation], _ completion: @escaping @Sendable () -> Void
     ) {
         func find(_ chunk: Int, _ blob: BlobKey) -> GateProtocol.ChunkAddress? {
             book.existing(blob).flatMap { address(ofResident: ChunkKey($0, chunk)) }
         }
-        let (to, from) = (find(chunk, blob), places.compactMap { find($0.chunk, $0.blob) }.first)
+        let (to, from) = (find(chunk, blob), locations.compactMap { find($0.chunk, $0.blob) }.first)
         if !copies.send(to: to, from: from, for: .sharing(completion: completion), over: gate) { completion() }
     }
 

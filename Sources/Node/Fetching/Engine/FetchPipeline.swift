@@ -28,7 +28,7 @@ package final class FetchPipeline: Sendable {
         /// No description of these blobs can be found. Their readers get an error at once.
         case refuse([BlobKey])
         case detach([BlobKey])
-        case located([(ChunkKey, [ChunkPlace])])
+        case located([(ChunkKey, [ChunkLocation])])
         case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
         case undecodable(ChunkKey, of: RangePlan)
         case deltaFailed(ChunkKey, range: UInt64)
@@ -64,7 +64,7 @@ package final class FetchPipeline: Sendable {
         /// Another node waits, within a trace, for a chunk that may be on its way.
         case follow(BlobKey, Int, TraceContext)
         case repair(BlobKey, [Int], @Sendable (_ repaired: Set<Int>) -> Void)
-        case share(Int, of: BlobKey, with: [ChunkPlace], completion: @Sendable () -> Void)
+        case share(Int, of: BlobKey, with: [ChunkLocation], completion: @Sendable () -> Void)
         /// Runs on the engine's thread, and resumes the task that asked.
         case question(@Sendable (FetchEngine) -> Void)
         case stop
@@ -186,9 +186,9 @@ package final class FetchPipeline: Sendable {
     package func unwritten() async -> UInt64 { await ask(otherwise: 0) { $0.bulk.unwritten($0.book) } }
 
     /// Has the gate store a resident chunk together with the first of these copies that is resident, if it can.
-    package func share(_ chunk: Int, of blob: BlobKey, with places: [ChunkPlace]) async {
+    package func share(_ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation]) async {
         await withCheckedContinuation { continuation in
-            if !accepts(.share(chunk, of: blob, with: places) { continuation.resume() }) { continuation.resume() }
+            if !accepts(.share(chunk, of: blob, with: locations) { continuation.resume() }) { continuation.resume() }
         }
     }
 

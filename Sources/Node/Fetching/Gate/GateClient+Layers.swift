@@ -4,11 +4,11 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// Ordinary images: docs/internals/formats/lazy.md.
+/// OCI images: docs/internals/formats/lazy.md.
 extension GateClient {
     /// Begins to write a layer, named by the digest of its archive. False when the gate has it.
-    package func beginLayer(_ archive: Digest) async throws(AgentError) -> Bool {
-        do throws(AgentError) { try await call(.beginLayer(archive)) } catch {
+    package func beginLayer(_ diffID: Digest) async throws(AgentError) -> Bool {
+        do throws(AgentError) { try await call(.beginLayer(diffID)) } catch {
             guard error.errno == EEXIST else { throw error }
             return false
         }
@@ -63,30 +63,30 @@ extension GateClient {
 
     /// Gives the gate the next bytes of a layer's archive. They are the first `count` bytes of a file, which may be
     /// changed again afterwards.
-    package func appendLayer(_ archive: Digest, _ file: File, count: Int) async throws(AgentError) {
-        try await call(.appendLayer(archive, count: UInt32(count)), descriptors: [file])
+    package func appendLayer(_ diffID: Digest, _ file: File, count: Int) async throws(AgentError) {
+        try await call(.appendLayer(diffID, count: UInt32(count)), descriptors: [file])
     }
 
     /// Has the gate forget a layer that is not complete, and what has come of it.
-    package func giveUpLayer(_ archive: Digest) async {
+    package func giveUpLayer(_ diffID: Digest) async {
         // A gate that is away has forgotten it.
-        _ = try? await call(.appendLayer(archive, count: 0))
+        _ = try? await call(.appendLayer(diffID, count: 0))
     }
 
-    package func endLayer(_ archive: Digest) async throws(AgentError) {
+    package func endLayer(_ diffID: Digest) async throws(AgentError) {
         // The gate may have to sync or copy a file of many gigabytes.
-        try await call(.endLayer(archive), timeout: .seconds(1800))
+        try await call(.endLayer(diffID), timeout: .seconds(1800))
     }
 
     /// The chunk index of a layer's file data; nil for a layer without data. Fails with ENOENT when the gate does not
     /// have the layer.
-    package func layerIndex(_ archive: Digest) async throws(AgentError) -> File? {
-        try await call(.layerIndex(archive)).files.first
+    package func layerIndex(_ diffID: Digest) async throws(AgentError) -> File? {
+        try await call(.layerIndex(diffID)).files.first
     }
 
     /// The headers of a layer, compressed with zstd.
-    package func layerHeaders(_ archive: Digest) async throws(AgentError) -> File {
-        try await file(.layerHeaders(archive), timeout: Self.slowCall)
+    package func layerHeaders(_ diffID: Digest) async throws(AgentError) -> File {
+        try await file(.layerHeaders(diffID), timeout: Self.slowCall)
     }
 
     package enum OfferResult: Sendable {
@@ -97,8 +97,8 @@ extension GateClient {
     }
 
     /// Offers a layer on the word of an indexer.
-    package func offerLayer(_ archive: Digest, _ files: [File]) async throws(AgentError) -> OfferResult {
-        do throws(AgentError) { try await call(.offerLayer(archive), descriptors: files) } catch {
+    package func offerLayer(_ diffID: Digest, _ files: [File]) async throws(AgentError) -> OfferResult {
+        do throws(AgentError) { try await call(.offerLayer(diffID), descriptors: files) } catch {
             if error.errno == EACCES { return .untrusted }
             guard error.errno == EEXIST else { throw error }
             return .present
@@ -137,11 +137,11 @@ extension GateClient {
         }
     }
 
-    /// Opens an ordinary image whose layers the gate has.
-    package func openOrdinary(
+    /// Opens an OCI image whose layers the gate has.
+    package func openOCIImage(
         _ manifest: Digest, mount: Bool, documents: [File]
     ) async throws(AgentError) -> Opened {
-        try await open(.openOrdinary(manifest: manifest, mount: mount), documents)
+        try await open(.openOCIImage(manifest: manifest, mount: mount), documents)
     }
 
     /// The names that the gate has for the blobs of a built image, or that it will give them when `wished` are asked for.

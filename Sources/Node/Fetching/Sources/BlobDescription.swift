@@ -23,7 +23,7 @@ package struct ImageOrigin: Sendable, Equatable {
 package enum StoredForm: Equatable, Sendable {
     /// The chunks, one after the other, compressed or not.
     case chunks(ChunkdImage.Compression)
-    /// The archive of an ordinary layer.
+    /// The archive of an OCI layer.
     case archive(MediaTypes.LayerCompression)
 }
 
@@ -54,14 +54,14 @@ package struct BlobDescription: Sendable {
     var reference: Reference { origins[0].reference }
 
     /// The description of an archive that is entered at its beginning only.
-    var withoutPlaces: BlobDescription {
+    var withoutCheckpoints: BlobDescription {
         let all = BlobLayout.Group(chunks: 0..<layout.index.count, stored: 0..<stored.size)
         guard case .archive = form, let whole = BlobLayout(layout.index, archive: [all]) else { return self }
         return BlobDescription(layout: whole, origins: origins, stored: stored, form: form, manifest: manifest)
     }
 
-    /// Whether both can be true. A layer may be stored in several compressions, each with its own digest. The places
-    /// of an archive are not part of a manifest: a node may have different ones at different times.
+    /// Whether both can be true. A layer may be stored in several compressions, each with its own digest. The
+    /// checkpoints of an archive are not part of a manifest: a node may have different ones at different times.
     func agrees(with other: BlobDescription) -> Bool {
         guard stored.digest == other.stored.digest else { return true }
         guard stored.size == other.stored.size, form == other.form else { return false }

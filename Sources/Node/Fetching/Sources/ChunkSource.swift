@@ -88,17 +88,17 @@ package struct RangeEnd: Sendable {
     /// Bytes that came over the network; nil when they are those of the delivered chunks.
     package var carried: UInt64?
     /// Whether later requests should enter this layer at its checkpoints or read it from the start; nil for no change.
-    package var usesPlaces: Bool?
+    package var usesCheckpoints: Bool?
 
     package init(
         _ source: String, failure: FetchFailure? = nil, word: String? = nil, isError: Bool = false,
-        message: String? = nil, usesPlaces: Bool? = nil
+        message: String? = nil, usesCheckpoints: Bool? = nil
     ) {
         self.source = source
         self.failure = failure
         self.word = word
         self.isError = isError
         self.message = message
-        self.usesPlaces = usesPlaces
+        self.usesCheckpoints = usesCheckpoints
     }
 }

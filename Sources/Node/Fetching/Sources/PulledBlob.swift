@@ -27,6 +27,6 @@ package struct PulledBlob: Equatable, Sendable {
         return BlobDescription(
             layout: other.layout, origins: [ImageOrigin(reference: repository, provenAt: 0)], stored: stored,
             form: .archive(compression), manifest: stored.digest
-        ).withoutPlaces
+        ).withoutCheckpoints
     }
 }

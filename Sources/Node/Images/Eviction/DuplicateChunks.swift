@@ -27,10 +27,10 @@ final class DuplicateChunks {
         isSupported = [.xfs, .btrfs].contains(try? File(naming: directory).fileSystem())
     }
 
-    func notePulled(_ archives: [Digest]) {
+    func notePulled(_ diffIDs: [Digest]) {
         guard isSupported else { return }
         if pulled.count > Self.maxPulled { pulled = [] }
-        pulled.formUnion(archives)
+        pulled.formUnion(diffIDs)
     }
 
     /// Begins with those blobs of an open image that were pulled in full.
@@ -47,14 +47,14 @@ final class DuplicateChunks {
     }
 
     private func share(_ key: BlobKey, _ index: ChunkIndex) async throws {
-        try await parts.catalogue.addPlaces(of: key, index)
+        try await parts.catalogue.addLocations(of: key, index)
         for first in stride(from: 0, to: index.count, by: Self.batchSize) {
             guard await parts.pipeline.handle(of: key) != nil else { return }
             let chunks: Range<Int> = first..<min(first + Self.batchSize, index.count)
-            let found: [[ChunkPlace]] = try await parts.catalogue.places(of: chunks.map { index[$0].digest })
+            let found: [[ChunkLocation]] = try await parts.catalogue.locations(of: chunks.map { index[$0].digest })
             let start: ContinuousClock.Instant = .now
-            for (chunk, places) in zip(chunks, found) {
-                let earlier = places.filter { $0.blob == key ? $0.chunk < chunk : !waiting.contains($0.blob) }
+            for (chunk, locations) in zip(chunks, found) {
+                let earlier = locations.filter { $0.blob == key ? $0.chunk < chunk : !waiting.contains($0.blob) }
                 if !earlier.isEmpty { await parts.pipeline.share(chunk, of: key, with: earlier) }
             }
             // The gate reads both copies. Like hydration, this leaves three quarters of the disk to containers.

@@ -162,12 +162,12 @@ package struct Evictor {
             .map(\.index)
         let names: [Digest] = keys.map(\.blob).filter { !needed.contains($0) && !table.states.has(.name($0)) }
         let files: [ManifestListing.Item] = (listing?.files ?? []).filter { item in
-            if case .places(let pair) = item, needed.contains(pair.content) { return false }
+            if case .checkpoints(let pair) = item, needed.contains(pair.content) { return false }
             return !table.states.has(.listed(item))
         }
         for name in names { layers.forget(name) }
         for pair in listing?.pairs ?? [] where !needed.contains(pair.content) {
-            if !table.states.has(.listed(.places(pair))) { layers.forget(unlisted: pair) }
+            if !table.states.has(.listed(.checkpoints(pair))) { layers.forget(unlisted: pair) }
         }
         await parts.disk.run {
             for name in names { content.remove(.access, name) }

@@ -183,11 +183,11 @@ package final class SpaceManager {
 
     /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.
     /// - Parameter isShared: their compressed pieces are kept for peers.
-    func beginDownload(of layers: [OrdinaryImage.Layer], isShared: Bool, isPreheat: Bool) async -> UInt64 {
+    func beginDownload(of layers: [OCIImage.Layer], isShared: Bool, isPreheat: Bool) async -> UInt64 {
         let sizes: [Digest: UInt64] = layers.reduce(into: [:]) { sizes, layer in
             // The unpacked size is not known yet. Most layers give two to three times their compressed size.
             let factor: UInt64 = layer.compression == .none ? 1 : 3
-            sizes[layer.archive] = factor * min(layer.descriptor.size, SpaceLedger.maxSize)
+            sizes[layer.diffID] = factor * min(layer.descriptor.size, SpaceLedger.maxSize)
         }
         let download: UInt64 = downloads.begin(sizes, isPreheat: isPreheat)
         // `LayerExchange` reserves the pieces afterwards, if they fit.
@@ -370,7 +370,7 @@ package final class SpaceManager {
     ) async throws -> Value {
         guard !manifest.layers.isEmpty else { return try await body() }
         defer { lastPull = .now }
-        do { return try await evictor.locks.needing(manifest.layers.map(\.archive), body) } catch let error
+        do { return try await evictor.locks.needing(manifest.layers.map(\.diffID), body) } catch let error
             as AgentError where [ENOSPC, EDQUOT].contains(error.errno)
         {
             _ = await evictor.removeSpareLayers()

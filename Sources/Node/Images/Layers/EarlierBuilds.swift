@@ -26,7 +26,7 @@ struct EarlierBuilds {
 
     /// Whether the node has layers of the repository that this image does not share.
     func exist(for manifest: ResolvedManifest) async -> Bool {
-        await !candidates(in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.archive))).isEmpty
+        await !candidates(in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.diffID))).isEmpty
     }
 
     /// The plan for a layer that the gate has opened.
@@ -84,10 +84,10 @@ struct EarlierBuilds {
     }
 
     /// Nil for a blob that is no tar layer.
-    private func headers(of archive: Digest) async -> [UInt8]? {
+    private func headers(of diffID: Digest) async -> [UInt8]? {
         guard
             let file: File = await toleratingAbsence(
-                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(archive) })
+                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(diffID) })
         else { return nil }
         return await tolerating("cannot read a layer's tar metadata") {
             try await work.run { try file.contents(limit: Limits.maxBootstrapSize) }

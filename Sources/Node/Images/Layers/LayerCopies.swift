@@ -20,16 +20,23 @@ struct LayerDocument: Codable, Sendable {
 
     var headers: Descriptor
     var chunks: Descriptor?
-    var places: Descriptor?
+    var checkpoints: Descriptor?
     /// An indexer's attestation of these headers and chunks; nil if the node has none.
-    var voucher: String?
+    var attestation: String?
 
     var signed: LazyIndex.Layer? {
-        voucher.map { text in
+        attestation.map { text in
             LazyIndex.Layer(
-                voucher: Descriptor(LayerVoucher.mediaType, of: Array(text.utf8)), headers: headers, chunks: chunks,
-                places: places)
+                attestation: Descriptor(LayerAttestation.mediaType, of: Array(text.utf8)), headers: headers,
+                chunks: chunks,
+                checkpoints: checkpoints)
         }
+    }
+
+    enum CodingKeys: String, CodingKey {
+        case headers, chunks
+        case checkpoints = "places"
+        case attestation = "voucher"
     }
 }
 
@@ -41,7 +48,7 @@ extension Descriptor {
 
 /// A layer that a peer claims to have. Nothing of it is trusted.
 struct PeerCopy: Sendable {
-    let layer: OrdinaryImage.Layer
+    let layer: OCIImage.Layer
     let key: LayerKey
     let peer: NodeName
     let document: LayerDocument
@@ -49,13 +56,13 @@ struct PeerCopy: Sendable {
     let metrics: AgentMetrics
 
     /// Nil for a layer without file data.
-    var blob: BlobKey? { document.chunks.map { BlobKey(blob: layer.archive, index: $0.digest) } }
+    var blob: BlobKey? { document.chunks.map { BlobKey(blob: layer.diffID, index: $0.digest) } }
 
     /// Downloads a part, and checks it against the document.
     func read(_ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8] {
         try await cluster.metadata.indexPart(
             kind, part, number: IndexDocument.number(of: kind, at: 0), of: layer, under: key.name, from: peer, metrics,
-            inline: document.voucher ?? "")
+            inline: document.attestation ?? "")
     }
 }
 
@@ -79,20 +86,20 @@ struct LayerCopies: Sendable {
             for key in await keys.held(layer.pair) {
                 share(layer.pair, under: key)
                 metadata.settle(.layer, of: key.name, isHere: true)
-                metadata.settle(.signedLayer, of: key.name, isHere: await hasVoucher(layer.pair))
-                held.insert(HeldLayer(key, blob: blobs.first { $0.blob == layer.archive }))
+                metadata.settle(.signedLayer, of: key.name, isHere: await hasAttestation(layer.pair))
+                held.insert(HeldLayer(key, blob: blobs.first { $0.blob == layer.diffID }))
             }
         }
         return held
     }
 
-    func hasVoucher(_ pair: LayerPair) async -> Bool {
-        await parts.disk.run { [content = parts.content] in content.existing(.voucher, pair.id) != nil }
+    func hasAttestation(_ pair: LayerPair) async -> Bool {
+        await parts.disk.run { [content = parts.content] in content.existing(.attestation, pair.id) != nil }
     }
 
     /// Stores an attestation for peers. If that fails, they ask other sources.
     /// - Parameter headers: the signed tar metadata, if chunkgate has compressed it differently.
-    func keep(voucher: [UInt8], headers: [UInt8]? = nil, of pair: LayerPair) async {
+    func keep(attestation: [UInt8], headers: [UInt8]? = nil, of pair: LayerPair) async {
         if let headers,
             await tolerating(
                 "cannot store a layer's tar metadata", { try await parts.store(.headers, pair.id, headers) }) == nil
@@ -100,7 +107,8 @@ struct LayerCopies: Sendable {
             return
         }
         guard
-            await tolerating("cannot store an attestation", { try await parts.store(.voucher, pair.id, voucher) })
+            await tolerating(
+                "cannot store an attestation", { try await parts.store(.attestation, pair.id, attestation) })
                 != nil
         else { return }
         for key in await keys.held(pair) { metadata.settle(.signedLayer, of: key.name, isHere: true) }
@@ -126,8 +134,8 @@ struct LayerCopies: Sendable {
         let stored: File? = await parts.disk.run { [content = parts.content] in
             switch kind {
             case .headers: content.existing(.headers, pair.id)
-            case .voucher: content.existing(.voucher, pair.id)
-            case .places: content.places(of: pair)
+            case .attestation: content.existing(.attestation, pair.id)
+            case .checkpoints: content.checkpoints(of: pair)
             case .chunks: nil
             }
         }
@@ -163,11 +171,11 @@ struct LayerCopies: Sendable {
         else { return nil }
         var document = LayerDocument(
             headers: headers, chunks: await describe(.chunks, MediaTypes.chunkIndex),
-            places: await describe(.places, LayerPlaces.mediaType))
-        if let bytes = await contents(.voucher), let voucher = LayerVoucher(decoding: bytes),
-            voucher.headers == headers.digest, voucher.index == document.chunks?.digest
+            checkpoints: await describe(.checkpoints, GzipCheckpoints.mediaType))
+        if let bytes = await contents(.attestation), let attestation = LayerAttestation(decoding: bytes),
+            attestation.headers == headers.digest, attestation.index == document.chunks?.digest
         {
-            document.voucher = String(decoding: bytes, as: UTF8.self)
+            document.attestation = String(decoding: bytes, as: UTF8.self)
         }
         return document
     }
@@ -177,9 +185,9 @@ struct LayerCopies: Sendable {
     /// Asks peers for the layers that have keys, one holder of each at a time, and passes the copies of each round to
     /// `use`. It returns the layers that are still wanted.
     func search(
-        _ layers: [OrdinaryImage.Layer], _ known: LayerKeys.Keys, _ use: ([PeerCopy]) async -> Set<Digest>
+        _ layers: [OCIImage.Layer], _ known: LayerKeys.Keys, _ use: ([PeerCopy]) async -> Set<Digest>
     ) async {
-        typealias Search = (layer: OrdinaryImage.Layer, key: LayerKey, search: MetadataSearch)
+        typealias Search = (layer: OCIImage.Layer, key: LayerKey, search: MetadataSearch)
         var searches: [Search] = layers.compactMap { layer in
             guard let key = known[layer.pair] else { return nil }
             share(layer.pair, under: key)
@@ -196,12 +204,11 @@ struct LayerCopies: Sendable {
                 return await next(&entry.search, entry.layer, entry.key).map { (entry, $0) }
             }.compactMap(\.self)
             let wanted: Set<Digest> = found.isEmpty ? [] : await use(found.map(\.1))
-            searches = found.map(\.0).filter { wanted.contains($0.layer.archive) }
+            searches = found.map(\.0).filter { wanted.contains($0.layer.diffID) }
         }
     }
 
-    private func next(_ search: inout MetadataSearch, _ layer: OrdinaryImage.Layer, _ key: LayerKey) async -> PeerCopy?
-    {
+    private func next(_ search: inout MetadataSearch, _ layer: OCIImage.Layer, _ key: LayerKey) async -> PeerCopy? {
         while let (peer, bytes) = await search.next() {
             if let document = try? OCIJSON.decode(LayerDocument.self, from: bytes) {
                 return PeerCopy(
@@ -218,12 +225,12 @@ extension IndexSource {
     /// The signed ones among the copies.
     init(_ copies: [PeerCopy]) {
         let signed: [Digest: PeerCopy] = copies.reduce(into: [:]) {
-            if $1.document.voucher != nil { $0[$1.layer.archive] = $1 }
+            if $1.document.attestation != nil { $0[$1.layer.diffID] = $1 }
         }
         self.init(name: "peers", index: LazyIndex(layers: signed.compactMapValues(\.document.signed))) { _ in
-            { archive, kind, part in
-                guard let copy = signed[archive] else {
-                    throw PeerLacksPart(description: "no peer has layer \(archive)")
+            { diffID, kind, part in
+                guard let copy = signed[diffID] else {
+                    throw PeerLacksPart(description: "no peer has layer \(diffID)")
                 }
                 return try await copy.read(kind, part)
             }

@@ -11,7 +11,7 @@ struct LayerFeed {
     /// Bytes in one file, about. The gate takes at most 16 MiB.
     private static let fileSize: Int = 4 << 20
 
-    private let archive: Digest
+    private let diffID: Digest
     private let gate: GateClient
     private let work: WorkQueue
     private var files: [File]
@@ -20,11 +20,11 @@ struct LayerFeed {
 
     /// Writes a layer with `body`, and has the gate verify it. Nil if the gate has the layer already.
     static func writing<Value>(
-        _ archive: Digest, to gate: GateClient, on work: WorkQueue, _ body: (inout LayerFeed) async throws -> Value
+        _ diffID: Digest, to gate: GateClient, on work: WorkQueue, _ body: (inout LayerFeed) async throws -> Value
     ) async throws -> Value? {
         var feed = LayerFeed(
-            archive: archive, gate: gate, work: work, files: try (0..<2).map { _ in try File.memory(name: "layer") })
-        guard try await gate.beginLayer(archive) else { return nil }
+            diffID: diffID, gate: gate, work: work, files: try (0..<2).map { _ in try File.memory(name: "layer") })
+        guard try await gate.beginLayer(diffID) else { return nil }
         let value: Value
         do {
             value = try await body(&feed)
@@ -33,10 +33,10 @@ struct LayerFeed {
             // A piece that is under way would go into the next try.
             for send in feed.sending { _ = await send.result }
             // A separate task, so that the draft is freed with its slot even if this one is cancelled.
-            await Task { await gate.giveUpLayer(archive) }.value
+            await Task { await gate.giveUpLayer(diffID) }.value
             throw error
         }
-        try await gate.endLayer(archive)
+        try await gate.endLayer(diffID)
         return value
     }
 
@@ -59,10 +59,10 @@ struct LayerFeed {
             written += UInt64(count)
             try check(written)
             sending.append(
-                Task { [gate, archive, previous = sending.last] in
+                Task { [gate, diffID, previous = sending.last] in
                     // The gate needs the bytes in order.
                     try await previous?.value
-                    try await gate.appendLayer(archive, file, count: count)
+                    try await gate.appendLayer(diffID, file, count: count)
                 })
         }
     }

@@ -24,7 +24,7 @@ struct KeysDocument: Codable, Sendable {
     let repository: Digest
     var keys: [Entry] = []
 
-    func key(of layer: OrdinaryImage.Layer) -> LayerKey? {
+    func key(of layer: OCIImage.Layer) -> LayerKey? {
         let id: Digest = layer.pair.id
         return keys.first { $0.layer == id }.map { LayerKey(secret: $0.secret) }
     }
@@ -63,16 +63,16 @@ struct LayerKeys: Sendable {
     // MARK: - Deriving
 
     /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
-    func keys(of layers: [OrdinaryImage.Layer], in manifest: ResolvedManifest) async -> Keys {
+    func keys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) async -> Keys {
         guard applies(to: manifest), !layers.isEmpty else { return [:] }
         let found: Keys? = try? await turns.run(manifest.digest.hex) { await derive(layers, manifest) }
         return found ?? [:]
     }
 
-    private func derive(_ layers: [OrdinaryImage.Layer], _ manifest: ResolvedManifest) async -> Keys {
+    private func derive(_ layers: [OCIImage.Layer], _ manifest: ResolvedManifest) async -> Keys {
         let (image, repository): (Digest, Digest) = (manifest.digest, TraceDocument.id(of: manifest.request.reference))
         var keys: Keys = [:]
-        var lacking: [OrdinaryImage.Layer] { layers.filter { keys[$0.pair] == nil } }
+        var lacking: [OCIImage.Layer] { layers.filter { keys[$0.pair] == nil } }
         func take(_ bytes: [UInt8]?) {
             guard let document = bytes.flatMap({ try? OCIJSON.decode(KeysDocument.self, from: $0) }),
                 document.repository == repository
@@ -94,7 +94,7 @@ struct LayerKeys: Sendable {
         while !lacking.isEmpty, let (_, bytes) = await search.next() { take(bytes) }
         cluster.metadata.expect([.layerKeys], of: image)
         let end: ContinuousClock.Instant = .now + Self.patience
-        let sampled: [OrdinaryImage.Layer] = lacking
+        let sampled: [OCIImage.Layer] = lacking
         let new: [LayerKey?] = await sampled.concurrentMap(width: Self.samplesAtOnce) {
             await sample($0, manifest, until: end)
         }
@@ -111,7 +111,7 @@ struct LayerKeys: Sendable {
     }
 
     private func sample(
-        _ layer: OrdinaryImage.Layer, _ manifest: ResolvedManifest, until end: ContinuousClock.Instant
+        _ layer: OCIImage.Layer, _ manifest: ResolvedManifest, until end: ContinuousClock.Instant
     ) async -> LayerKey? {
         let (origin, range) = (manifest.request.reference, LayerKey.sampleRange(ofSize: layer.descriptor.size))
         guard .now < end, !range.isEmpty else { return nil }
@@ -126,7 +126,7 @@ struct LayerKeys: Sendable {
         } catch {
             parts.logger.info(
                 "a layer is shared only with nodes that pull the same image, since its key could not be derived",
-                metadata: ["image": "\(origin)", "layer": "\(layer.archive)", "error": "\(error)"])
+                metadata: ["image": "\(origin)", "layer": "\(layer.diffID)", "error": "\(error)"])
             return nil
         }
     }
@@ -134,7 +134,7 @@ struct LayerKeys: Sendable {
     // MARK: - Holding
 
     /// Records that a layer has come from this repository, or on the strength of its index or key.
-    func noteObtained(_ layer: OrdinaryImage.Layer, from repository: Reference, in manifest: ResolvedManifest) async {
+    func noteObtained(_ layer: OCIImage.Layer, from repository: Reference, in manifest: ResolvedManifest) async {
         let key: LayerKey? = repository.name == manifest.request.reference.name ? manifest.layerKeys[layer.pair] : nil
         // Without the record, other nodes get the layer elsewhere.
         await tolerating("cannot record access to a layer") {
@@ -151,19 +151,19 @@ struct LayerKeys: Sendable {
     /// Derives the keys of the layers that came with this image while their keys were not known. Returns whether it did.
     /// - Parameter unclaimed: layers that an earlier release may have stored, and that no other registry lists.
     func complete(_ manifest: ResolvedManifest, unclaimed: Set<Digest>) async -> Bool {
-        var lacking: [OrdinaryImage.Layer] = []
+        var lacking: [OCIImage.Layer] = []
         for layer in manifest.storedLayers {
             let entries: [FileAccess] = await ledger.entries(of: layer.pair.id)
             let own: [FileAccess] = entries.filter { $0.repository == manifest.request.reference.name }
             if entries.isEmpty
-                ? unclaimed.contains(layer.archive) : !own.isEmpty && own.allSatisfy({ $0.secret == nil })
+                ? unclaimed.contains(layer.diffID) : !own.isEmpty && own.allSatisfy({ $0.secret == nil })
             {
                 lacking.append(layer)
             }
         }
         var keyed: ResolvedManifest = manifest
         keyed.layerKeys = await keys(of: lacking, in: manifest)
-        let found: [OrdinaryImage.Layer] = lacking.filter { keyed.layerKeys[$0.pair] != nil }
+        let found: [OCIImage.Layer] = lacking.filter { keyed.layerKeys[$0.pair] != nil }
         for layer in found { await noteObtained(layer, from: manifest.request.reference, in: keyed) }
         return !found.isEmpty
     }

@@ -38,7 +38,7 @@ extension LayerPuller {
                 }
                 logger?.info(
                     "a layer could not be rebuilt from a peer",
-                    metadata: ["layer": "\(copy.layer.archive)", "peer": "\(copy.peer)", "error": "\(error)"])
+                    metadata: ["layer": "\(copy.layer.diffID)", "peer": "\(copy.peer)", "error": "\(error)"])
             }
         }
         return nil
@@ -52,7 +52,7 @@ extension LayerPuller {
         from copy: PeerCopy, _ routes: LayerRoutes, _ source: PieceSource, isLastResort: Bool,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
-        let layer: OrdinaryImage.Layer = copy.layer
+        let layer: OCIImage.Layer = copy.layer
         let limit: UInt64 = Self.limitForPeers(layer.descriptor.size)
         let headers: [UInt8] = try await copy.read(.headers, copy.document.headers)
         let assembler = try ArchiveAssembler(headers: headers)
@@ -65,7 +65,7 @@ extension LayerPuller {
         if let index = blob?.index, let plan = await routes.deltas?(index, headers) {
             blob?.use(plan, of: copy.cluster.deltas)
         }
-        let isNew: Bool? = try await LayerFeed.writing(layer.archive, to: gate, on: work) { feed in
+        let isNew: Bool? = try await LayerFeed.writing(layer.diffID, to: gate, on: work) { feed in
             var runs: OrderedDownload<[UInt8]>? = blob.map { chunks(of: $0, copy, source, isLastResort: isLastResort) }
             defer { runs?.close() }
             var reported: UInt64 = 0
@@ -88,9 +88,11 @@ extension LayerPuller {
         }
         noteWritten(layer)
         metrics.rebuiltLayers.increment()
-        // Without places, chunks that are removed later are only reached from the layer's beginning.
-        if let part = copy.document.places, let places = try? await copy.read(.places, part) {
-            await tolerating("cannot store gzip checkpoints") { try await layers.add(places: places, of: layer.pair) }
+        // Without checkpoints, chunks that are removed later are only reached from the layer's beginning.
+        if let part = copy.document.checkpoints, let checkpoints = try? await copy.read(.checkpoints, part) {
+            await tolerating("cannot store gzip checkpoints") {
+                try await layers.add(checkpoints: checkpoints, of: layer.pair)
+            }
         }
         return true
     }
@@ -102,14 +104,14 @@ extension LayerPuller {
         @Sendable func size(_ number: Int) -> UInt64 { runs[number].reduce(0) { $0 + UInt64(blob.index[$1].size) } }
         return OrderedDownload(
             count: runs.count, guaranteed: Self.runsAtOnce,
-            admit: { try await source.admit(size($0), of: copy.layer.archive) },
+            admit: { try await source.admit(size($0), of: copy.layer.diffID) },
             fetch: { number in
                 if let own: [UInt8] = await work.run({ blob.copy(of: runs[number]) }) { return own }
                 let found: [UInt8]? = try await source.fetcher.fromPeers(size: size(number)) { timeout in
                     try await copy.cluster.transfers
                         .fetch(
                             runs[number], of: blob, in: source.origin.name, within: timeout, isLastResort: isLastResort,
-                            isBackground: source.isBackground(copy.layer.archive), on: work)
+                            isBackground: source.isBackground(copy.layer.diffID), on: work)
                 }
                 guard let found else { throw NoHolder() }
                 return found

@@ -17,18 +17,18 @@ import Zstandard
 /// What a pull can use besides the registry.
 struct LayerRoutes: Sendable {
     /// The downloads that are divided with peers, by the digest of the compressed layer.
-    var pieces: [Digest: SharedPull] = [:]
+    var pieces: [Digest: LayerSpool] = [:]
     /// By diff ID.
     var copies: [Digest: [PeerCopy]] = [:]
     /// Finds the bases of a layer, given its index and its headers. Nil unless the node has an earlier build.
     var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
     /// Called when the gate has a layer, whichever pull has brought it.
-    var onArrived: @Sendable (OrdinaryImage.Layer) -> Void = { _ in }
+    var onArrived: @Sendable (OCIImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
-    var onWritten: @Sendable (OrdinaryImage.Layer, _ origin: Reference, LayerPlan) async -> Void = { _, _, _ in }
+    var onWritten: @Sendable (OCIImage.Layer, _ origin: Reference, LayerPlan) async -> Void = { _, _, _ in }
 }
 
-/// Brings whole layers of ordinary images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
+/// Brings whole layers of OCI images to chunkgate: fetched in parallel ranges, decompressed here, and divided into
 /// files and checked there.
 package struct LayerPuller: Sendable {
     /// Requests beyond the smallest window of each layer, all layers together: 96 MiB of memory.
@@ -117,12 +117,12 @@ package struct LayerPuller: Sendable {
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
     /// time.
     func pull(
-        _ layers: [OrdinaryImage.Layer], of origins: [PieceSource], with routes: LayerRoutes,
+        _ layers: [OCIImage.Layer], of origins: [PieceSource], with routes: LayerRoutes,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let priority: DownloadPriority = origins.first?.priority ?? .demand
         let width: Int = priority == .preheat ? Self.preheatedLayersAtOnce : Self.layersAtOnce
-        try await engine.pulling(layers.map(\.archive), at: priority) {
+        try await engine.pulling(layers.map(\.diffID), at: priority) {
             _ = try await layers.concurrentMap(width: width) {
                 try await pull($0, of: origins, routes, progress)
                 routes.onArrived($0)
@@ -133,16 +133,16 @@ package struct LayerPuller: Sendable {
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
     /// so that a command that is repeated finds more of it here.
     private func pull(
-        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
+        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
-        let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
+        let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]
         guard let source: PieceSource = origins.first else { throw CancellationError() }
-        let (flight, isNew) = engine.flights.begin(layer.archive) {
+        let (flight, isNew) = engine.flights.begin(layer.diffID) {
             // The call that began this may be cancelled before it ends.
             shared?.begin([layer.descriptor.digest])
             defer { shared?.end() }
-            try await engine.writing(source.download(layer.archive, blob: layer.descriptor.digest, isFile: false)) {
+            try await engine.writing(source.download(layer.diffID, blob: layer.descriptor.digest, isFile: false)) {
                 try await fetch(layer, of: origins, routes, progress)
             }
         }
@@ -159,36 +159,36 @@ package struct LayerPuller: Sendable {
     /// containerd would have a download of its own by now, unless another pull is getting the very same blob. So a pull
     /// for containers does not wait long for a slot, for another blob that claims this diff ID, or for a silent repository.
     private func wait(
-        for flight: SingleFlight<Digest, Void>.Flight, of layer: OrdinaryImage.Layer, isOwn: Bool,
+        for flight: SingleFlight<Digest, Void>.Flight, of layer: OCIImage.Layer, isOwn: Bool,
         _ silence: SilenceWatch?
     ) async throws {
         guard let silence, silence.endsRequests else { return try await flight.wait() }
         // A slot gets more time, since a busy node is no fault.
         var waitsLeft: Int = 2
         while try await flight.wait(atMost: silence.limit) == nil {
-            if let other = engine.queue.writer(of: layer.archive) {
+            if let other = engine.queue.writer(of: layer.diffID) {
                 if isOwn || other.blob == layer.descriptor.digest && !silence.isSilent(other.repository) { continue }
             } else {
                 waitsLeft -= 1
                 if waitsLeft > 0 { continue }
                 if isOwn { flight.cancel() }
             }
-            throw Blocked(description: "layer \(layer.archive) is waiting for other downloads")
+            throw Blocked(description: "layer \(layer.diffID) is waiting for other downloads")
         }
     }
 
     /// Follows the layer's plan. `origins` is not empty.
     private func fetch(
-        _ layer: OrdinaryImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
+        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
-        let shared: SharedPull? = routes.pieces[layer.descriptor.digest]
-        let copies: [PeerCopy] = routes.copies[layer.archive] ?? []
+        let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]
+        let copies: [PeerCopy] = routes.copies[layer.diffID] ?? []
         var plan = LayerPlan(
             LayerPlan.Facts(
                 repositories: origins.count, peerHasChunks: !copies.isEmpty,
                 peerHasAllPieces: shared?.isCompleteOnPeer == true, hasEarlierBuild: routes.deltas != nil,
-                isBackground: origins[0].isBackground(layer.archive)))
+                isBackground: origins[0].isBackground(layer.diffID)))
         // A repeated download keeps its table, which knows the sources that have sent wrong bytes.
         var tables: [Int: PieceTable] = [:]
         var first: (any Error)?
@@ -234,7 +234,7 @@ package struct LayerPuller: Sendable {
             ? .diskFull(hasPiecesFromPeers: hasPiecesFromPeers) : .other
     }
 
-    private static func described(_ error: any Error, of layer: OrdinaryImage.Layer) -> any Error {
+    private static func described(_ error: any Error, of layer: OCIImage.Layer) -> any Error {
         guard isOfBytes(error) || error is ZstandardError, !(error is AgentError) else { return error }
         return AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
     }
@@ -250,10 +250,10 @@ package struct LayerPuller: Sendable {
 
     /// False if the gate had the layer.
     private func fetch(
-        _ layer: OrdinaryImage.Layer, _ download: PieceDownload,
+        _ layer: OCIImage.Layer, _ download: PieceDownload,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
-        let written: LayerPlaces.Notes?? = try await LayerFeed.writing(layer.archive, to: gate, on: work) {
+        let written: GzipCheckpoints.Notes?? = try await LayerFeed.writing(layer.diffID, to: gate, on: work) {
             try await write(layer, download, to: &$0, progress)
         }
         guard let notes = written else {
@@ -262,28 +262,29 @@ package struct LayerPuller: Sendable {
         }
         noteWritten(layer)
         download.confirm()
-        // Without places, chunks that are removed later are only reached from the layer's beginning.
+        // Without checkpoints, chunks that are removed later are only reached from the layer's beginning.
         if let notes {
             await toleratingAbsence("cannot store gzip checkpoints") { try await layers.keep(notes, of: layer) }
         }
         return true
     }
 
-    func noteWritten(_ layer: OrdinaryImage.Layer) {
+    func noteWritten(_ layer: OCIImage.Layer) {
         layers.noteObtained(layer.pair)
-        layers.forget(layer.archive)
+        layers.forget(layer.diffID)
     }
 
-    /// Gives the gate a whole layer. Returns the places where it can be entered.
+    /// Gives the gate a whole layer. Returns the checkpoints where it can be entered.
     private func write(
-        _ layer: OrdinaryImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed,
+        _ layer: OCIImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed,
         _ progress: @escaping @Sendable (UInt64) -> Void
-    ) async throws -> LayerPlaces.Notes? {
+    ) async throws -> GzipCheckpoints.Notes? {
         let size = layer.descriptor.size
-        let decoder = try LayerDecoder(layer.compression, notingPlaces: .every(LayerPlaces.wideSpacing, size: size))
+        let decoder = try LayerDecoder(
+            layer.compression, notingCheckpoints: .every(GzipCheckpoints.wideSpacing, size: size))
         let table: PieceTable = download.table
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
-            of: layer.archive, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)
+            of: layer.diffID, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)
         defer {
             pieces.close()
             table.freeBuffers()

@@ -8,7 +8,7 @@ import LazyIndex
 import OCISpec
 import Zstandard
 
-/// Brings chunks of ordinary layers from a source that has only their compressed archives. All other blobs, such as
+/// Brings chunks of OCI layers from a source that has only their compressed archives. All other blobs, such as
 /// the files of models, are plain ranges and are left to the source itself.
 package struct LayerSource: ChunkSource {
     private let source: any ChunkSource
@@ -34,11 +34,11 @@ package struct LayerSource: ChunkSource {
         }
     }
 
-    private static func unreadable(_ error: any Error, usesPlaces: Bool? = nil) -> RangeEnd {
+    private static func unreadable(_ error: any Error, usesCheckpoints: Bool? = nil) -> RangeEnd {
         RangeEnd(
             "layer", failure: .transient(retryAfter: nil), word: "layer_unreadable",
             isError: !(error is CancellationError), message: "\(error)",
-            usesPlaces: usesPlaces)
+            usesCheckpoints: usesCheckpoints)
     }
 
     private func read(
@@ -50,7 +50,7 @@ package struct LayerSource: ChunkSource {
         let entrance = isWhole ? nil : await entrance(request)
         guard isWhole || entrance != nil else {
             // The range is planned anew, as one read for all chunks.
-            return RangeEnd("layer", failure: .transient(retryAfter: nil), word: "absent", usesPlaces: false)
+            return RangeEnd("layer", failure: .transient(retryAfter: nil), word: "absent", usesCheckpoints: false)
         }
         guard let exchange = source.begin(request) else { return RangeEnd("layer", failure: .absent, word: "absent") }
         let pieces = TransferBuffer(resume: exchange.resume)
@@ -58,7 +58,7 @@ package struct LayerSource: ChunkSource {
             defer { pieces.end() }
             return await exchange.run { pieces.add($0) }
         }()
-        // The window of a place may have to come from disk. It is read while the request is under way.
+        // The window of a checkpoint may have to come from disk. It is read while the request is under way.
         let reader: LayerReader
         do {
             reader = try await work.run {
@@ -68,7 +68,7 @@ package struct LayerSource: ChunkSource {
             }
         } catch {
             pieces.stop()
-            return Self.unreadable(error, usesPlaces: false)
+            return Self.unreadable(error, usesCheckpoints: false)
         }
         var damage: (any Error)?
         reading: while !reader.isComplete, let bytes = await pieces.next() {
@@ -93,34 +93,34 @@ package struct LayerSource: ChunkSource {
         end.carried = pieces.total
         let isSecondTry = request.plan.bypassCaches
         if reader.isComplete, isSecondTry, request.description.layout.isStream {
-            // The layer is right from its beginning, so a later mount should look for other places.
-            await layers.forgetPlaces(of: request.pair)
+            // The layer is right from its beginning, so a later mount should look for other checkpoints.
+            await layers.forgetCheckpoints(of: request.pair)
         }
         guard !reader.isComplete, end.failure == nil, !Task.isCancelled else { return end }
         if let busy = damage as? ZstandardError, busy.code == .busy { throw busy }
-        // Either the bytes are wrong, or the place where reading began. The first try blames a cache, the second one the
-        // place, and only a read from the beginning the registry. Then the places lead past the damage again.
-        let isOfPlace = isSecondTry && !isWhole
-        if isSecondTry { end.usesPlaces = !isOfPlace }
+        // Either the bytes are wrong, or the checkpoint where reading began. The first try blames a cache, the second one the
+        // checkpoint, and only a read from the beginning the registry. Then the checkpoints lead past the damage again.
+        let isOfCheckpoint = isSecondTry && !isWhole
+        if isSecondTry { end.usesCheckpoints = !isOfCheckpoint }
         end.failure = .transient(retryAfter: nil)
         end.word = "undecodable"
-        end.isDamaged = !isOfPlace
+        end.isDamaged = !isOfCheckpoint
         end.isError = true
         end.message = damage.map { "\($0)" } ?? "the layer ends too early"
         return end
     }
 
-    /// The place at which a request enters its layer; nil when the places are gone, or are others now.
-    private func entrance(_ request: SourceRequest) async -> (KnownLayers.Places, LayerPlaces.Place)? {
-        guard let places = await layers.places(of: request.pair) else { return nil }
-        let place = places.table.place(of: request.plan.chunks.lowerBound)
-        return place.firstByte == request.storedRange.lowerBound ? (places, place) : nil
+    /// The checkpoint at which a request enters its layer; nil when the checkpoints are gone, or are others now.
+    private func entrance(_ request: SourceRequest) async -> (KnownLayers.Checkpoints, GzipCheckpoints.Checkpoint)? {
+        guard let checkpoints = await layers.checkpoints(of: request.pair) else { return nil }
+        let checkpoint = checkpoints.table.checkpoint(of: request.plan.chunks.lowerBound)
+        return checkpoint.firstByte == request.storedRange.lowerBound ? (checkpoints, checkpoint) : nil
     }
 
     /// Makes the reader for chunks of a layer. It blocks.
     static func reader(
         _ chunks: Range<Int>, _ layout: BlobLayout, _ compression: MediaTypes.LayerCompression, _ data: LayerData,
-        at entrance: (KnownLayers.Places, LayerPlaces.Place)?, isChecked: Bool
+        at entrance: (KnownLayers.Checkpoints, GzipCheckpoints.Checkpoint)?, isChecked: Bool
     ) throws -> LayerReader {
         let decoder = try entrance.map { try LayerDecoder(compression, at: $1, window: try $0.window(of: $1)) }
         return LayerReader(

@@ -32,7 +32,7 @@ package final class PullReports: Sendable {
 
     /// The lowest layer first.
     package func layers(of image: ResolvedManifest) -> [ExplainedPull]? {
-        func place(_ pull: ExplainedPull) -> Int { image.allLayers.firstIndex { $0.archive == pull.layer } ?? 0 }
+        func place(_ pull: ExplainedPull) -> Int { image.allLayers.firstIndex { $0.diffID == pull.layer } ?? 0 }
         return reports.withLock { $0.last { $0.manifest == image.digest }?.layers }?.sorted { place($0) < place($1) }
     }
 

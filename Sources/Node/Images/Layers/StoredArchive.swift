@@ -16,11 +16,11 @@ struct StoredArchive: Sendable {
     private let work: WorkQueue
 
     /// Nil if the layer is incomplete.
-    init?(_ archive: Digest, _ node: ImageDependencies, on work: WorkQueue) async throws {
-        let hasData: Bool = try await node.gate.layerIndex(archive) != nil
-        data = hasData ? try await node.storedFile(archive) : nil
+    init?(_ diffID: Digest, _ node: ImageDependencies, on work: WorkQueue) async throws {
+        let hasData: Bool = try await node.gate.layerIndex(diffID) != nil
+        data = hasData ? try await node.storedFile(diffID) : nil
         if hasData, data == nil { return nil }
-        let file: File = try await node.gate.layerHeaders(archive)
+        let file: File = try await node.gate.layerHeaders(diffID)
         (headers, size) = try await work.run {
             let headers: [UInt8] = try file.contents(limit: Limits.maxBootstrapSize)
             return (headers, try ArchiveAssembler.size(headers: headers))

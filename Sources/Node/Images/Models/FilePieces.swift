@@ -72,9 +72,9 @@ final class FilePieces: PartProvider, PieceStore {
         guard phase != .running else { return }
         let scratch: File? = state.withLock { $0.scratch.take() }
         table.freeBuffers()
-        let places: [PieceTable.Place] = phase == .verified ? [] : table.clear()
+        let locations: [PieceTable.Location] = phase == .verified ? [] : table.clear()
         // Closing the last descriptor of a large unlinked file blocks.
-        source.work.post { withExtendedLifetime((scratch, places)) {} }
+        source.work.post { withExtendedLifetime((scratch, locations)) {} }
     }
 
     // MARK: - PieceStore
@@ -86,7 +86,7 @@ final class FilePieces: PartProvider, PieceStore {
     /// `PartTable` reads `residency`.
     func note(_ number: Int, of blob: Digest, isHere: Bool) {}
 
-    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
         guard !isRequested, state.withLock({ $0.isActive }) else { return nil }
         do { return try await source.work.run { try self.spill(number, from: buffer) } } catch {
             state.withLock { $0.isScratchFull = true }
@@ -99,14 +99,14 @@ final class FilePieces: PartProvider, PieceStore {
     }
 
     /// Writes a piece to the scratch file, which is sparse and has no name. It blocks.
-    private func spill(_ number: Int, from buffer: File) throws -> PieceTable.Place {
+    private func spill(_ number: Int, from buffer: File) throws -> PieceTable.Location {
         let range: Range<UInt64> = file.range(of: number)
         let reservation: SpaceBudget.Reservation? = try source.fetcher.budget?.reserve(UInt64(range.count))
         defer { reservation?.release() }
         let scratch: File = try state.withLock { $0.scratch } ?? File.scratch(in: directory)
         state.withLock { if $0.isActive { $0.scratch = scratch } }
         try scratch.writeAll(try buffer.bytes(at: 0, count: range.count), at: range.lowerBound)
-        return PieceTable.Place(file: scratch, offset: range.lowerBound)
+        return PieceTable.Location(file: scratch, offset: range.lowerBound)
     }
 
     // MARK: - For peers
@@ -129,7 +129,7 @@ final class FilePieces: PartProvider, PieceStore {
     /// The gate verifies the file when its download ends.
     func handleComplaint(about number: Int, from peer: NodeName) {}
 
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         let mayRelay: Bool = state.withLock { $0.isActive && !$0.isScratchFull }
         return await download.answer(number, mayFetch: mayFetch, wait: wait, relays: mayRelay ? relays : nil)
     }

@@ -235,8 +235,8 @@ final class FilePuller: Sendable {
         let begun = Draft(file: draft, repository: store.source.origin.name, size: start, fromOrigin: start..<start)
         drafts.withLock { $0[layer] = begun }
         for number in 0..<first {
-            let place = PieceTable.Place(file: draft, offset: download.table.range(of: number).lowerBound)
-            download.table.move(number, from: nil, to: place)
+            let location = PieceTable.Location(file: draft, offset: download.table.range(of: number).lowerBound)
+            download.table.move(number, from: nil, to: location)
         }
         var pieces: OrderedDownload<File> = download.pieces(
             of: layer, from: first, guaranteed: Self.window.least, extra: extraPieces, download.buffer)
@@ -250,7 +250,7 @@ final class FilePuller: Sendable {
             }
             let range: Range<UInt64> = download.table.range(of: piece.number)
             try await layers.gate.appendLayer(layer, piece.value, count: range.count)
-            download.table.move(piece.number, from: nil, to: PieceTable.Place(file: draft, offset: range.lowerBound))
+            download.table.move(piece.number, from: nil, to: PieceTable.Location(file: draft, offset: range.lowerBound))
             download.table.recycle(piece.value, of: piece.number)
             let isFromPeers: Bool = download.table.isFromPeers
             drafts.withLock { drafts in

@@ -62,7 +62,7 @@ struct ModelPuller {
             parts.logger.warning(
                 "the files of a model are not shared with peers, because access to them could not be shown",
                 metadata: ["manifest": "\(manifest.digest)", "error": "\(error)"])
-            for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.archive] = key }
+            for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.diffID] = key }
         }
         return keyed
     }
@@ -83,7 +83,7 @@ struct ModelPuller {
         if !manifest.request.isStreamed { manifest = try await indexed(manifest, all) }
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
-        let archiveBytes: UInt64 = manifest.missingArchives.reduce(0) { $0 + $1.descriptor.size }
+        let archiveBytes: UInt64 = manifest.missingDiffIDs.reduce(0) { $0 + $1.descriptor.size }
         if !manifest.request.isStreamed {
             try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
         }
@@ -148,12 +148,12 @@ struct ModelPuller {
             // A stored file also looks missing when the gate is too busy to answer.
             var absent: Set<Digest> = []
             for layer in before.missingLayers {
-                do throws(AgentError) { _ = try await images.parts.gate.layerIndex(layer.archive) } catch {
-                    if error.refusal == .notFound { absent.insert(layer.archive) }
+                do throws(AgentError) { _ = try await images.parts.gate.layerIndex(layer.diffID) } catch {
+                    if error.refusal == .notFound { absent.insert(layer.diffID) }
                 }
             }
             let after: ResolvedManifest = await images.indexes.indexed(before)
-            let added: Set<Digest> = absent.subtracting(after.missingLayers.map(\.archive))
+            let added: Set<Digest> = absent.subtracting(after.missingLayers.map(\.diffID))
             for job in jobs where added.contains(job.layer) && !claim.isContested(job.layer) {
                 try await files.ledger.record(job.access, to: job.layer)
             }
@@ -163,7 +163,7 @@ struct ModelPuller {
 
     /// The files to download: those that the gate lacks, and those that it has only under other rights.
     private func needed(_ jobs: [FilePuller.Job], in manifest: ResolvedManifest) async throws -> [FilePuller.Job] {
-        let missing: Set<Digest> = Set(manifest.missingLayers.map(\.archive))
+        let missing: Set<Digest> = Set(manifest.missingLayers.map(\.diffID))
         var needed: [FilePuller.Job] = []
         for var job in jobs {
             if !missing.contains(job.layer), try await files.keep(job) {

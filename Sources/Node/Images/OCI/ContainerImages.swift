@@ -115,13 +115,13 @@ package final class ContainerImages {
         guard let first: Int = manifest.request.inheritedLayers, !manifest.missingLayers.isEmpty else {
             return try await puller.download(manifest) { _, _ in }
         }
-        let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.archive)))
+        let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.diffID)))
         let provider: Task<Void, any Error> = Task {
             var end: Int = first
             while true {
                 try await Task.sleep(for: Self.lowerLayersInterval)
                 let absent: Set<Digest> = missing.withLock { $0 }
-                guard let next = manifest.allLayers[first...].firstIndex(where: { absent.contains($0.archive) }),
+                guard let next = manifest.allLayers[first...].firstIndex(where: { absent.contains($0.diffID) }),
                     next > end
                 else { continue }
                 // Its own task, since an image must not be left half open. After an error the whole image reports it.
@@ -133,7 +133,7 @@ package final class ContainerImages {
         do {
             result = .success(
                 try await puller.download(
-                    manifest, onArrived: { layer in _ = missing.withLock { $0.remove(layer.archive) } },
+                    manifest, onArrived: { layer in _ = missing.withLock { $0.remove(layer.diffID) } },
                     progress: { _, _ in }))
         } catch { result = .failure(error) }
         provider.cancel()
@@ -159,7 +159,7 @@ package final class ContainerImages {
         guard opener.table.isComplete, opener.table.states[manifest] == nil, !opener.locks.isBusy(manifest),
             opener.locks.held[manifest] == nil
         else { return }
-        // Places stay with the layers that have arrived, for the next attempt.
+        // Checkpoints stay with the layers that have arrived, for the next attempt.
         let configs: [ManifestListing.Item] = (listing?.files ?? []).filter { item in
             if case .config = item { !opener.table.states.has(.listed(item)) } else { false }
         }

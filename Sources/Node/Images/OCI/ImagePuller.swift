@@ -47,8 +47,8 @@ struct ImagePuller {
         else { return indexed }
         var manifest: ResolvedManifest = indexed
         var unheld: UInt64 {
-            manifest.missingArchives.filter {
-                manifest.layerKeys[$0.pair] != nil && manifest.peerCopies[$0.archive] == nil
+            manifest.missingDiffIDs.filter {
+                manifest.layerKeys[$0.pair] != nil && manifest.peerCopies[$0.diffID] == nil
             }
             .reduce(0) { $0 + min($1.descriptor.size, 1 << 40) }
         }
@@ -66,15 +66,15 @@ struct ImagePuller {
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
     /// - Parameter onArrived: called for each layer once the gate has it.
     func download(
-        _ manifest: ResolvedManifest, onArrived: @escaping @Sendable (OrdinaryImage.Layer) -> Void = { _ in },
+        _ manifest: ResolvedManifest, onArrived: @escaping @Sendable (OCIImage.Layer) -> Void = { _ in },
         progress: @escaping PullProgress
     ) async throws -> ResolvedManifest {
         try manifest.checkDeviceLimit()
-        var missing = manifest.missingArchives
+        var missing = manifest.missingDiffIDs
         guard !missing.isEmpty else { return manifest }
         // When room is made, the gate spares layers that were asked for.
-        for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.archive == layer.archive }) {
-            if try await !puller.keep(layer.archive) { missing.append(layer) }
+        for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.diffID == layer.diffID }) {
+            if try await !puller.keep(layer.diffID) { missing.append(layer) }
         }
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
         let done: Atomic<UInt64> = Atomic(0)
@@ -92,7 +92,7 @@ struct ImagePuller {
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
                 await earlier.plan(
-                    index, in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.archive))
+                    index, in: manifest.request.reference.name, besides: Set(manifest.allLayers.map(\.diffID))
                 ) {
                     headers
                 }
@@ -114,9 +114,9 @@ struct ImagePuller {
                 progress(sum, total)
             }
         }
-        space.duplicates.notePulled(missing.map(\.archive))
+        space.duplicates.notePulled(missing.map(\.diffID))
         let pulled = await loader.located(manifest)
-        guard pulled.missingArchives.isEmpty else {
+        guard pulled.missingDiffIDs.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }
         parts.metrics.layers["pulled"].increment(by: UInt64(missing.count))
@@ -141,8 +141,8 @@ struct ImagePuller {
             parts.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)
             // An earlier release kept attestations only with the image.
             for layer in await indexes.sources.exchange?.storedIndex(of: manifest.digest)?.layers ?? [] {
-                if await !copies.hasVoucher(layer.pair) {
-                    await copies.keep(voucher: Array(layer.voucher.utf8), of: layer.pair)
+                if await !copies.hasAttestation(layer.pair) {
+                    await copies.keep(attestation: Array(layer.attestation.utf8), of: layer.pair)
                 }
             }
         }
@@ -157,17 +157,17 @@ struct ImagePuller {
                 table.states[$0]?.repository?.registry != manifest.request.reference.registry
             }
         }
-        return Set(manifest.storedLayers.map(\.archive)).subtracting(contested.map(\.blob))
+        return Set(manifest.storedLayers.map(\.diffID)).subtracting(contested.map(\.blob))
     }
 
     private nonisolated func report(
-        _ layer: OrdinaryImage.Layer, of manifest: ResolvedManifest, _ plan: LayerPlan, unshared: UnsharedReason?
+        _ layer: OCIImage.Layer, of manifest: ResolvedManifest, _ plan: LayerPlan, unshared: UnsharedReason?
     ) {
-        let reason: FullPullReason = manifest.fullReasons[layer.archive] ?? .noIndex
+        let reason: FullPullReason = manifest.fullReasons[layer.diffID] ?? .noIndex
         parts.metrics.fullLayers[reason.rawValue].increment()
         if let unshared { parts.metrics.unsharedLayers[unshared.rawValue].increment() }
         var pull = ExplainedPull(
-            layer: layer.archive, method: plan.isRebuilding ? "peers" : "download", whyNotLazy: reason.rawValue,
+            layer: layer.diffID, method: plan.isRebuilding ? "peers" : "download", whyNotLazy: reason.rawValue,
             whyNotShared: unshared?.rawValue)
         pull.routes = plan.explained(repositories: manifest.origins.map(\.reference.name))
         parts.reports.note(pull, of: manifest.digest)
@@ -176,8 +176,8 @@ struct ImagePuller {
     /// Finds peers that pull the same layers. Returns the pulls to end, the one for each layer that has any, and why
     /// peers are not asked.
     private func share(
-        _ manifest: ResolvedManifest, _ missing: [OrdinaryImage.Layer]
-    ) async -> (pulls: [SharedPull], pieces: [Digest: SharedPull], UnsharedReason?) {
+        _ manifest: ResolvedManifest, _ missing: [OCIImage.Layer]
+    ) async -> (pulls: [LayerSpool], pieces: [Digest: LayerSpool], UnsharedReason?) {
         guard let exchange, let cluster = parts.cluster else { return ([], [:], .noPeers) }
         guard let sharing = await peers.sharing(of: manifest) else { return ([], [:], .policy) }
         // Older members find pieces only by image, and all nodes must divide the same ones.
@@ -196,7 +196,7 @@ struct ImagePuller {
         }
         let origin: Reference = rest.isEmpty ? manifest.request.reference : manifest.reference
         let (pulls, reason) = await exchange.join(units, from: puller.source(origin, for: nil, peers: cluster))
-        var pieces: [Digest: SharedPull] = [:]
+        var pieces: [Digest: LayerSpool] = [:]
         for (unit, pull) in zip(units, pulls) { for layer in unit.missing { pieces[layer] = pull } }
         let isKeyed: Bool = !manifest.isModel && peers.copies?.keys.applies(to: manifest) == false
         return (pulls.compactMap(\.self), pieces, isKeyed && reason != .noPeers ? .keyed : reason)

@@ -36,8 +36,8 @@ struct IndexFileOffer {
         let complete: Set<Digest> = Set(
             images.flatMap(\.blobs).filter { $0.residentCount == $0.chunkCount }.map(\.digest))
         for (layer, index) in manifest.devices where layer.inline == nil {
-            guard let file = layer.file, complete.contains(layer.archive) else { continue }
-            let key: ManifestKey? = manifest.fileKeys[layer.archive]
+            guard let file = layer.file, complete.contains(layer.diffID) else { continue }
+            let key: ManifestKey? = manifest.fileKeys[layer.diffID]
             let offered: FileIndexProtocol.OfferedFile = await node.disk.run {
                 FileIndexProtocol.OfferedFile(file, key: key, index: index.bytes)
             }

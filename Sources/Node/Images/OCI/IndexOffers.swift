@@ -19,7 +19,7 @@ import Telemetry
 package final class IndexOffers: Sendable {
     /// One offer's knowledge of a layer.
     private struct Progress {
-        var layer: OrdinaryImage.Layer
+        var layer: OCIImage.Layer
         var proof: Digest?
         /// Proofs and uploads that were begun.
         var attempts: Int = 0
@@ -78,7 +78,7 @@ package final class IndexOffers: Sendable {
 
     /// Begins to offer each layer of an open image that has a key and no attestation, until it has one or is removed.
     func begin(layersOf manifest: ResolvedManifest, _ copies: LayerCopies) async {
-        for layer in manifest.storedLayers where await !copies.hasVoucher(layer.pair) {
+        for layer in manifest.storedLayers where await !copies.hasAttestation(layer.pair) {
             guard let key = await copies.keys.held(layer.pair).first, !isStopped.withLock({ $0 }) else { continue }
             let source: PieceSource = puller.source(manifest.request.reference, for: manifest, peers: nil)
             layerOffers.begin(key.name) { [image = manifest.digest] in
@@ -100,7 +100,7 @@ package final class IndexOffers: Sendable {
         let mayDownload: Bool = manifest.layerKeys.isEmpty || node.cluster?.hasOlderMembers == true
         for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             // The layers that containerd has unpacked are left to a node that pulls them.
-            var progress: [Progress] = layers.filter { manifest.request.scope?.contains($0.archive) != false }
+            var progress: [Progress] = layers.filter { manifest.request.scope?.contains($0.diffID) != false }
                 .map { Progress(layer: $0, fallback: mayDownload ? .registry : .nothing) }
             await repeatOffer(of: reference, manifest.isModel ? .model : .image) { isLate in
                 try await offer(&progress, of: image, source, isOfLayer: false, isLate: isLate)
@@ -111,15 +111,14 @@ package final class IndexOffers: Sendable {
     }
 
     /// Links a layer to its key, or has it indexed, and keeps the attestation for peers.
-    private func run(_ layer: OrdinaryImage.Layer, _ key: LayerKey, _ source: PieceSource, _ copies: LayerCopies) async
-    {
+    private func run(_ layer: OCIImage.Layer, _ key: LayerKey, _ source: PieceSource, _ copies: LayerCopies) async {
         var progress: [Progress] = [Progress(layer: layer, fallback: .nothing)]
         await repeatOffer(of: source.origin, .layer) { isLate in
             guard await copies.keys.held(layer.pair).contains(key) else { return .finished }
             let outcome: Outcome = try await offer(
                 &progress, of: key.indexerID, source, isOfLayer: true, isLate: isLate)
             if progress[0].isIndexed {
-                try await keepVoucher(of: progress[0].layer, as: layer.pair, key, copies)
+                try await keepAttestation(of: progress[0].layer, as: layer.pair, key, copies)
                 return .finished
             }
             guard outcome == .finished, !progress[0].isAbandoned, case .nothing = progress[0].fallback else {
@@ -127,25 +126,25 @@ package final class IndexOffers: Sendable {
             }
             guard isLate else { return .waiting }
             // An incomplete layer is left to the nodes that have all of it.
-            guard let archive = try await StoredArchive(layer.archive, node, on: puller.work) else { return .finished }
+            guard let archive = try await StoredArchive(layer.diffID, node, on: puller.work) else { return .finished }
             progress = [Progress(layer: layer.uncompressed(size: archive.size), fallback: .archive(archive))]
             return .advanced
         }
     }
 
-    private func keepVoucher(
-        of layer: OrdinaryImage.Layer, as pair: LayerPair, _ key: LayerKey, _ copies: LayerCopies
+    private func keepAttestation(
+        of layer: OCIImage.Layer, as pair: LayerPair, _ key: LayerKey, _ copies: LayerCopies
     ) async throws {
-        guard let parts = try await indexer.index(of: key.indexerID, layers: [layer])?.layers[layer.archive] else {
+        guard let parts = try await indexer.index(of: key.indexerID, layers: [layer])?.layers[layer.diffID] else {
             return
         }
         func read(_ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8] {
-            try await indexer.part(part, of: layer.archive, in: key.indexerID, limit: kind.limit)
+            try await indexer.part(part, of: layer.diffID, in: key.indexerID, limit: kind.limit)
         }
-        let stored: File = try await puller.gate.layerHeaders(layer.archive)
+        let stored: File = try await puller.gate.layerHeaders(layer.diffID)
         let own: Digest = try await puller.work.run { SHA256.hash(try stored.contents(limit: Limits.maxBootstrapSize)) }
         await copies.keep(
-            voucher: try await read(.voucher, parts.voucher),
+            attestation: try await read(.attestation, parts.attestation),
             headers: own == parts.headers.digest ? nil : try await read(.headers, parts.headers), of: pair)
     }
 
@@ -195,7 +194,7 @@ package final class IndexOffers: Sendable {
     private func offer(
         _ progress: inout [Progress], of image: Digest, _ source: PieceSource, isOfLayer: Bool, isLate: Bool
     ) async throws -> Outcome {
-        let pieces: [SharedPull?] = progress.map { exchange.keep($0.layer.descriptor.digest, from: source.origin) }
+        let pieces: [LayerSpool?] = progress.map { exchange.keep($0.layer.descriptor.digest, from: source.origin) }
         let hasSource: [Bool] = zip(progress, pieces).map { if case .nothing = $0.fallback { $1 != nil } else { true } }
         let offered: [IndexProtocol.OfferedLayer] = progress.enumerated().map { number, entry in
             let hasBytes: Bool = pieces[number] != nil || isLate && hasSource[number]
@@ -208,7 +207,7 @@ package final class IndexOffers: Sendable {
         if let number = states.firstIndex(of: .upload), offered[number].canUpload {
             progress[number].attempts += 1
             if pieces[number] == nil, case .archive(let archive) = progress[number].fallback {
-                try await archive.read { try await indexer.upload($0, of: progress[number].layer.archive, at: $1) }
+                try await archive.read { try await indexer.upload($0, of: progress[number].layer.diffID, at: $1) }
             } else {
                 try await upload(progress[number].layer.descriptor, from: pieces[number], orElse: source)
             }
@@ -238,7 +237,7 @@ package final class IndexOffers: Sendable {
         return outcome
     }
 
-    private func upload(_ layer: Descriptor, from pieces: SharedPull?, orElse source: PieceSource) async throws {
+    private func upload(_ layer: Descriptor, from pieces: LayerSpool?, orElse source: PieceSource) async throws {
         let table: PieceTable = pieces?.tables[layer.digest] ?? PieceTable(layer)
         let download = PieceDownload(table: table, store: pieces, source: source)
         defer { table.freeBuffers() }
@@ -248,9 +247,9 @@ package final class IndexOffers: Sendable {
         }
     }
 
-    private func secret(of layer: OrdinaryImage.Layer) async throws -> LayerSecret {
-        let headers: File = try await puller.gate.layerHeaders(layer.archive)
-        let chunks: File? = try await puller.gate.layerIndex(layer.archive)
+    private func secret(of layer: OCIImage.Layer) async throws -> LayerSecret {
+        let headers: File = try await puller.gate.layerHeaders(layer.diffID)
+        let chunks: File? = try await puller.gate.layerIndex(layer.diffID)
         return try await puller.work.run {
             try LayerSecret(
                 headers: try headers.contents(limit: Limits.maxBootstrapSize),

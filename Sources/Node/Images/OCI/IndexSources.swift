@@ -14,15 +14,15 @@ import Telemetry
 /// A lazy index that a peer, the indexer or a repository has.
 struct IndexSource: Sendable {
     /// Returns a part of a layer, verified.
-    typealias Reader = @Sendable (_ archive: Digest, _ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8]
+    typealias Reader = @Sendable (_ diffID: Digest, _ kind: LazyIndex.Kind, _ part: Descriptor) async throws -> [UInt8]
 
     let name: String
     let index: LazyIndex
     /// Makes a reader for the parts that will be read.
     let reader: @Sendable (_ wanted: [Descriptor]) -> Reader
 
-    /// Whether a further voucher costs no further request to a registry.
-    var hasFreeVouchers: Bool { index.artifact == nil || index.isPacked }
+    /// Whether a further attestation costs no further request to a registry.
+    var hasFreeAttestations: Bool { index.artifact == nil || index.isPacked }
 }
 
 /// A peer has not given a part of its index. That is normal: it may have removed the image, or be restarting.
@@ -51,18 +51,20 @@ package struct IndexSources: Sendable {
     /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
     private let indexer: IndexerClient?
     /// The repository where lazy indexes are looked for first.
-    private let indexPlace: Reference?
-    /// Called with ordinary images that have no lazy index.
+    private let indexRepository: Reference?
+    /// Called with OCI images that have no lazy index.
     let onMissingIndex: @Sendable (Reference) -> Void
     /// Nil without peers.
     let exchange: MetadataExchange?
     let lookups: LookupMemory = LookupMemory()
 
     package init(
-        _ parts: ImageDependencies, indexer: IndexerClient? = nil, indexPlace: Reference? = nil,
+        _ parts: ImageDependencies, indexer: IndexerClient? = nil, indexRepository: Reference? = nil,
         onMissingIndex: @escaping @Sendable (Reference) -> Void
     ) {
-        (self.parts, self.indexer, self.indexPlace, self.onMissingIndex) = (parts, indexer, indexPlace, onMissingIndex)
+        (self.parts, self.indexer, self.indexRepository, self.onMissingIndex) = (
+            parts, indexer, indexRepository, onMissingIndex
+        )
         exchange = parts.cluster.map {
             MetadataExchange(cluster: $0, content: parts.content, disk: parts.disk, gate: parts.gate)
         }
@@ -85,7 +87,7 @@ package struct IndexSources: Sendable {
         let origins: [IndexSearch.Repository] = manifest.indexOrigins.map { origin in
             .ofImage(manifest.imageIndex.flatMap { $0.name == origin.name ? $0.withoutSelection : nil } ?? origin)
         }
-        let first: [IndexSearch.Repository] = indexPlace.map { [.ofIndexer($0)] } ?? []
+        let first: [IndexSearch.Repository] = indexRepository.map { [.ofIndexer($0)] } ?? []
         for repository in first + origins {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
@@ -166,17 +168,17 @@ package struct IndexSources: Sendable {
 
     /// What the indexer has of these layers from other images.
     func indexerSource(
-        ofLayers layers: [OrdinaryImage.Layer], in manifest: ResolvedManifest, _ failures: inout Failures
+        ofLayers layers: [OCIImage.Layer], in manifest: ResolvedManifest, _ failures: inout Failures
     ) async -> IndexSource? {
-        let keyed: [(OrdinaryImage.Layer, Digest)] = layers.compactMap { layer in
+        let keyed: [(OCIImage.Layer, Digest)] = layers.compactMap { layer in
             manifest.layerKeys[layer.pair].map { (layer, $0.indexerID) }
         }
         guard !keyed.isEmpty, !failures.isIndexerDown else { return nil }
         return await indexerSource(of: manifest, &failures) { indexer in
             let found: [(Digest, StoredLayer)?] = try await keyed.concurrentMap(width: Self.lookupsAtOnce) {
                 layer, id in
-                try await indexer.index(of: id, layers: [layer])?.layers[layer.archive]
-                    .map { (layer.archive, StoredLayer(id: id, parts: $0)) }
+                try await indexer.index(of: id, layers: [layer])?.layers[layer.diffID]
+                    .map { (layer.diffID, StoredLayer(id: id, parts: $0)) }
             }
             return Dictionary(found.compactMap(\.self)) { first, _ in first }
         }
@@ -191,11 +193,11 @@ package struct IndexSources: Sendable {
             let found: [Digest: StoredLayer] = try await lookUp(indexer)
             guard !found.isEmpty else { return nil }
             return IndexSource(name: "indexer", index: LazyIndex(layers: found.mapValues(\.parts))) { _ in
-                { archive, kind, part in
-                    guard let layer = found[archive] else { throw LazyIndexError.indexer("no layer \(archive)") }
+                { diffID, kind, part in
+                    guard let layer = found[diffID] else { throw LazyIndexError.indexer("no layer \(diffID)") }
                     let bytes: [UInt8] =
-                        if kind == .voucher, let voucher = layer.voucher { Array(voucher.utf8) } else {
-                            try await indexer.part(part, of: archive, in: layer.id, limit: kind.limit)
+                        if kind == .attestation, let attestation = layer.attestation { Array(attestation.utf8) } else {
+                            try await indexer.part(part, of: diffID, in: layer.id, limit: kind.limit)
                         }
                     parts.metrics.imageParts["indexer"].increment(by: part.size)
                     return bytes
@@ -214,26 +216,26 @@ package struct IndexSources: Sendable {
         /// The id of its image, or of the file itself.
         let id: Digest
         let parts: LazyIndex.Layer
-        /// The lookup of a file includes its voucher.
-        var voucher: String?
+        /// The lookup of a file includes its attestation.
+        var attestation: String?
     }
 
     private func layers(of manifest: ResolvedManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer]
     {
         var found: [Digest: StoredLayer] = [:]
         for (id, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
-            for (archive, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
-                found[archive] = StoredLayer(id: id, parts: parts)
+            for (diffID, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
+                found[diffID] = StoredLayer(id: id, parts: parts)
             }
         }
-        var archives: [Digest: Digest] = [:]
+        var diffIDs: [Digest: Digest] = [:]
         for layer in manifest.layers where layer.inline == nil {
             guard let file = layer.file else { continue }
-            archives[FileIndexProtocol.id(of: file, key: manifest.fileKeys[layer.archive])] = layer.archive
+            diffIDs[FileIndexProtocol.id(of: file, key: manifest.fileKeys[layer.diffID])] = layer.diffID
         }
-        for file in try await indexer.files(Array(archives.keys)) {
-            guard let archive = archives[file.id] else { continue }
-            found[archive] = StoredLayer(id: file.id, parts: file.parts, voucher: file.voucher)
+        for file in try await indexer.files(Array(diffIDs.keys)) {
+            guard let diffID = diffIDs[file.id] else { continue }
+            found[diffID] = StoredLayer(id: file.id, parts: file.parts, attestation: file.attestation)
         }
         return found
     }
@@ -254,8 +256,8 @@ package struct IndexSources: Sendable {
                 continue
             }
             let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
-                { archive, kind, part in
-                    let layer: OrdinaryImage.Layer? = manifest.layers.first { $0.archive == archive }
+                { diffID, kind, part in
+                    let layer: OCIImage.Layer? = manifest.layers.first { $0.diffID == diffID }
                     return try await read(kind, part, of: layer, in: document, manifest.digest, peer, cluster)
                 }
             }
@@ -265,15 +267,15 @@ package struct IndexSources: Sendable {
     }
 
     private func read(
-        _ kind: LazyIndex.Kind, _ part: Descriptor, of layer: OrdinaryImage.Layer?, in document: IndexDocument,
+        _ kind: LazyIndex.Kind, _ part: Descriptor, of layer: OCIImage.Layer?, in document: IndexDocument,
         _ image: Digest, _ peer: NodeName, _ cluster: ClusterNode
     ) async throws -> [UInt8] {
-        guard let layer, let position = document.layers.firstIndex(where: { $0.archive == layer.archive }) else {
+        guard let layer, let position = document.layers.firstIndex(where: { $0.diffID == layer.diffID }) else {
             throw PeerLacksPart(description: "\(peer) does not list the layer")
         }
         return try await cluster.metadata.indexPart(
             kind, part, number: IndexDocument.number(of: kind, at: position), of: layer, under: image, from: peer,
-            parts.metrics, inline: document.layers[position].voucher)
+            parts.metrics, inline: document.layers[position].attestation)
     }
 
     /// The config of an image from peers, verified.
@@ -292,20 +294,20 @@ extension MetadataSharing {
     /// A part of a layer's index from the peer whose document describes it, verified.
     /// - Parameter number: nil for the attestation, which is `inline` in the document.
     func indexPart(
-        _ kind: LazyIndex.Kind, _ part: Descriptor, number: Int?, of layer: OrdinaryImage.Layer, under name: Digest,
+        _ kind: LazyIndex.Kind, _ part: Descriptor, number: Int?, of layer: OCIImage.Layer, under name: Digest,
         from peer: NodeName, _ metrics: AgentMetrics, inline: String
     ) async throws -> [UInt8] {
         guard part.size <= min(UInt64(kind.limit), min(layer.descriptor.size, 1 << 50) + Self.partAllowance) else {
-            throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(layer.archive) are too large")
+            throw AgentError(.cluster, "the \(kind) that \(peer) has for layer \(layer.diffID) are too large")
         }
         var bytes: [UInt8]? = Array(inline.utf8)
         if let number { bytes = await metadataPart(number, size: Int(part.size), of: name, from: peer) }
         guard let bytes else {
-            throw PeerLacksPart(description: "\(peer) does not serve the \(kind) of layer \(layer.archive)")
+            throw PeerLacksPart(description: "\(peer) does not serve the \(kind) of layer \(layer.diffID)")
         }
         guard SHA256.hash(bytes) == part.digest else {
             noteWrongMetadata(of: name, from: peer)
-            throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(layer.archive)")
+            throw AgentError(.cluster, "\(peer) sent corrupt data for the \(kind) of layer \(layer.diffID)")
         }
         metrics.imageParts["peer"].increment(by: part.size)
         return bytes

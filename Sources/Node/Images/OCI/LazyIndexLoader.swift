@@ -32,7 +32,7 @@ struct LazyIndexLoader: Sendable {
 
     /// The result of offering a layer to the gate.
     private enum Offered: Sendable {
-        case taken(voucher: [UInt8], isNew: Bool)
+        case taken(attestation: [UInt8], isNew: Bool)
         case untrusted
         /// It was not offered, since a reader could wait too long for it.
         case tooLarge
@@ -65,23 +65,23 @@ struct LazyIndexLoader: Sendable {
         /// The layers whose index is not used, since the pull joins their running downloads.
         var joined: Set<Digest> = []
 
-        var missing: [OrdinaryImage.Layer] {
+        var missing: [OCIImage.Layer] {
             manifest.missingLayers.filter {
-                ($0.mayBeLazy || streamable.contains($0.archive)) && !joined.contains($0.archive)
+                ($0.mayBeLazy || streamable.contains($0.diffID)) && !joined.contains($0.diffID)
             }
         }
     }
 
-    /// Gives the gate layers that it does not have, if it trusts the indexer that has vouched for them. Returns the
+    /// Gives the gate layers that it does not have, if it trusts the indexer that has attested them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
     func indexed(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         var progress: Progress = Progress(manifest: manifest)
         sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         if let keys = copies?.keys, keys.applies(to: manifest) {
-            progress.keys = Task { await keys.keys(of: manifest.missingArchives, in: manifest) }
-            let large: [OrdinaryImage.Layer] = manifest.missingArchives.filter { $0.isStreamed(within: readDeadline) }
-            progress.streamable = Set(large.map(\.archive))
+            progress.keys = Task { await keys.keys(of: manifest.missingDiffIDs, in: manifest) }
+            let large: [OCIImage.Layer] = manifest.missingDiffIDs.filter { $0.isStreamed(within: readDeadline) }
+            progress.streamable = Set(large.map(\.diffID))
         }
         var failures = IndexSources.Failures()
         let mayBeLazy: Bool = !progress.missing.isEmpty
@@ -111,10 +111,10 @@ struct LazyIndexLoader: Sendable {
             return
         }
         progress.manifest.layerKeys = await keys.value
-        await copies.search(progress.manifest.missingArchives, progress.manifest.layerKeys) { found in
-            for copy in found { progress.manifest.peerCopies[copy.layer.archive, default: []].append(copy) }
+        await copies.search(progress.manifest.missingDiffIDs, progress.manifest.layerKeys) { found in
+            for copy in found { progress.manifest.peerCopies[copy.layer.diffID, default: []].append(copy) }
             _ = await use(IndexSource(found), &progress)
-            return Set(progress.manifest.missingLayers.map(\.archive))
+            return Set(progress.manifest.missingLayers.map(\.diffID))
         }
         if let stored = await sources.indexerSource(ofLayers: progress.missing, in: progress.manifest, &failures) {
             _ = await use(stored, &progress)
@@ -122,25 +122,25 @@ struct LazyIndexLoader: Sendable {
     }
 
     /// Whether a layer that can only be read from its beginning is complete on a peer.
-    private func isOnPeer(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ progress: Progress) async -> Bool {
+    private func isOnPeer(_ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, _ progress: Progress) async -> Bool {
         guard !layer.mayBeLazy, let index = parts.chunks?.digest, let key = await progress.keys?.value[layer.pair]
         else {
             return false
         }
-        return await node.cluster?.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.archive, index: index))])
+        return await node.cluster?.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.diffID, index: index))])
             == true
     }
 
     /// Records why each layer that is still missing cannot be lazy.
     private func explain(_ progress: inout Progress, _ failures: IndexSources.Failures) {
-        for archive in progress.added {
-            node.reports.note(ExplainedPull(layer: archive, method: "lazy"), of: progress.manifest.digest)
+        for diffID in progress.added {
+            node.reports.note(ExplainedPull(layer: diffID, method: "lazy"), of: progress.manifest.digest)
         }
-        for layer in progress.manifest.missingArchives {
-            progress.manifest.fullReasons[layer.archive] = LayerPlan.whyNotLazy(
+        for layer in progress.manifest.missingDiffIDs {
+            progress.manifest.fullReasons[layer.diffID] = LayerPlan.whyNotLazy(
                 LayerPlan.Lookup(
-                    rejection: progress.results[layer.archive]?.rejection,
-                    mayBeLazy: layer.mayBeLazy || progress.streamable.contains(layer.archive),
+                    rejection: progress.results[layer.diffID]?.rejection,
+                    mayBeLazy: layer.mayBeLazy || progress.streamable.contains(layer.diffID),
                     isRefused: failures.isRefused, isUnusable: failures.isUnusable))
         }
     }
@@ -148,28 +148,28 @@ struct LazyIndexLoader: Sendable {
     /// Offers the missing layers with one index. Returns whether none is missing any more.
     private func use(_ source: IndexSource, _ progress: inout Progress) async -> Bool {
         let layers: [Digest: LazyIndex.Layer] = source.index.layers
-        var missing: [(OrdinaryImage.Layer, LazyIndex.Layer)] = []
+        var missing: [(OCIImage.Layer, LazyIndex.Layer)] = []
         for layer in progress.missing {
-            guard let parts = layers[layer.archive] else { continue }
+            guard let parts = layers[layer.diffID] else { continue }
             let registry: String = progress.manifest.request.reference.registry
             let isDownloading: Bool =
-                engine?.queue.supersedesIndex(of: layer.archive, blob: layer.descriptor.digest, registry: registry)
+                engine?.queue.supersedesIndex(of: layer.diffID, blob: layer.descriptor.digest, registry: registry)
                 == true
             let isOnPeer: Bool = isDownloading ? false : await isOnPeer(layer, parts, progress)
             let isReadable: Bool =
-                isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasPlaces: parts.places != nil)
+                isOnPeer || layer.mayBeLazy(hasData: parts.chunks != nil, hasCheckpoints: parts.checkpoints != nil)
             switch LayerPlan.indexUse(isDownloading: isDownloading, isReadableInTime: isReadable) {
             case .offer: missing.append((layer, parts))
-            case .joinDownload: progress.joined.insert(layer.archive)
-            case .skip: progress.results[layer.archive] = .tooLarge
+            case .joinDownload: progress.joined.insert(layer.diffID)
+            case .skip: progress.results[layer.diffID] = .tooLarge
             }
         }
-        // Peers may lack the layers that this node has from other images, and need vouchers for those too.
-        let others: [OrdinaryImage.Layer] = progress.manifest.layers.filter { layer in
-            sources.exchange != nil && source.hasFreeVouchers && !missing.contains { $0.0.archive == layer.archive }
+        // Peers may lack the layers that this node has from other images, and need attestations for those too.
+        let others: [OCIImage.Layer] = progress.manifest.layers.filter { layer in
+            sources.exchange != nil && source.hasFreeAttestations && !missing.contains { $0.0.diffID == layer.diffID }
         }
         let read: IndexSource.Reader = source.reader(
-            missing.flatMap(\.1.parts) + others.compactMap { layers[$0.archive]?.voucher })
+            missing.flatMap(\.1.parts) + others.compactMap { layers[$0.diffID]?.attestation })
         let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
         let results: [Offered] = await missing.concurrentMap(width: width) { await offer($0.0, $0.1, read) }
         var isTrusted: Bool?
@@ -178,29 +178,29 @@ struct LazyIndexLoader: Sendable {
                 node.logger.info("the next source of a lazy index is asked", metadata: ["reason": "\(error)"])
                 continue
             }
-            progress.results[layer.archive] = result
+            progress.results[layer.diffID] = result
             switch result {
             case .tooLarge: break
-            case .taken(let voucher, let isNew):
+            case .taken(let attestation, let isNew):
                 isTrusted = true
-                if isNew { progress.added.insert(layer.archive) }
-                progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
+                if isNew { progress.added.insert(layer.diffID) }
+                progress.shared[layer.diffID] = IndexDocument.Layer(layer, parts, attestation: attestation)
             case .untrusted: isTrusted = isTrusted ?? false
             case .failed(let error):
                 if (error as? RegistryError)?.isRefusal == true { progress.isRefused = true }
                 node.logger.warning(
                     "the lazy index of a layer is not used",
-                    metadata: ["layer": "\(layer.archive)", "index": "\(source.name)", "error": "\(error)"])
+                    metadata: ["layer": "\(layer.diffID)", "index": "\(source.name)", "error": "\(error)"])
             }
         }
         if let isTrusted, let signer = source.index.signerID {
             sources.lookups.note(signer: signer, isTrusted: isTrusted)
         }
         guard isTrusted == true else { return !progress.joined.isEmpty && progress.missing.isEmpty }
-        for layer in others where progress.shared[layer.archive] == nil {
-            guard let parts = layers[layer.archive] else { continue }
-            guard let voucher = try? await read(layer.archive, .voucher, parts.voucher) else { break }
-            progress.shared[layer.archive] = IndexDocument.Layer(layer, parts, voucher: voucher)
+        for layer in others where progress.shared[layer.diffID] == nil {
+            guard let parts = layers[layer.diffID] else { continue }
+            guard let attestation = try? await read(layer.diffID, .attestation, parts.attestation) else { break }
+            progress.shared[layer.diffID] = IndexDocument.Layer(layer, parts, attestation: attestation)
         }
         progress.manifest = await loader.located(progress.manifest)
         return progress.missing.isEmpty
@@ -223,7 +223,7 @@ struct LazyIndexLoader: Sendable {
         }
         if failures.isRefused { result = .refused }
         let isIndexed: Bool = progress.missing.allSatisfy { layer in
-            if case .tooLarge? = progress.results[layer.archive] { !layer.mayBeLazy } else { false }
+            if case .tooLarge? = progress.results[layer.diffID] { !layer.mayBeLazy } else { false }
         }
         if isIndexed { result = .found }
         node.metrics.indexLookups[result.rawValue].increment()
@@ -241,32 +241,32 @@ struct LazyIndexLoader: Sendable {
     private func keepForPeers(_ progress: Progress) async {
         guard let exchange = sources.exchange, !progress.shared.isEmpty else { return }
         let image: Digest = progress.manifest.digest
-        for layer in progress.manifest.layers where !layer.isFile && progress.added.contains(layer.archive) {
+        for layer in progress.manifest.layers where !layer.isFile && progress.added.contains(layer.diffID) {
             await copies?.keys.noteObtained(layer, from: progress.manifest.request.reference, in: progress.manifest)
-            guard let voucher = progress.shared[layer.archive]?.voucher else { continue }
-            await copies?.keep(voucher: Array(voucher.utf8), of: layer.pair)
+            guard let attestation = progress.shared[layer.diffID]?.attestation else { continue }
+            await copies?.keep(attestation: Array(attestation.utf8), of: layer.pair)
         }
         let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
         let layers: [IndexDocument.Layer] =
-            earlier.filter { progress.shared[$0.archive] == nil } + progress.shared.values
-        await exchange.store(IndexDocument(layers: layers.sorted { $0.archive < $1.archive }), of: image)
+            earlier.filter { progress.shared[$0.diffID] == nil } + progress.shared.values
+        await exchange.store(IndexDocument(layers: layers.sorted { $0.diffID < $1.diffID }), of: image)
     }
 
-    /// Fetches the places of layers that came with another image, in another compression. Without them, such a layer
-    /// is read from its beginning.
-    func findPlaces(for manifest: ResolvedManifest) async {
-        var lacking: [OrdinaryImage.Layer] = []
+    /// Fetches the checkpoints of layers that came with another image, in another compression. Without them, such a
+    /// layer is read from its beginning.
+    func findCheckpoints(for manifest: ResolvedManifest) async {
+        var lacking: [OCIImage.Layer] = []
         for (layer, _) in manifest.devices where layer.compression != .zstd && !layer.isFile {
-            if await !layers.hasStoredPlaces(of: layer.pair) { lacking.append(layer) }
+            if await !layers.hasStoredCheckpoints(of: layer.pair) { lacking.append(layer) }
         }
         guard !lacking.isEmpty else { return }
         sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         _ = await sources.visitIndexes(of: manifest, isPull: false) { source in
             let layers: [Digest: LazyIndex.Layer] = source.index.layers
-            let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.archive]?.places })
-            var left: [OrdinaryImage.Layer] = []
+            let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.diffID]?.checkpoints })
+            var left: [OCIImage.Layer] = []
             for layer in lacking {
-                if let parts = layers[layer.archive], await keepPlaces(parts, of: layer, read) { continue }
+                if let parts = layers[layer.diffID], await keepCheckpoints(parts, of: layer, read) { continue }
                 left.append(layer)
             }
             lacking = left
@@ -275,11 +275,13 @@ struct LazyIndexLoader: Sendable {
     }
 
     /// False if the next source has to be asked.
-    private func keepPlaces(_ parts: LazyIndex.Layer, of layer: OrdinaryImage.Layer, _ read: IndexSource.Reader) async
+    private func keepCheckpoints(_ parts: LazyIndex.Layer, of layer: OCIImage.Layer, _ read: IndexSource.Reader) async
         -> Bool
     {
-        guard let places = parts.places else { return true }
-        do { try await layers.add(places: try await read(layer.archive, .places, places), of: layer.pair) } catch {
+        guard let checkpoints = parts.checkpoints else { return true }
+        do {
+            try await layers.add(checkpoints: try await read(layer.diffID, .checkpoints, checkpoints), of: layer.pair)
+        } catch {
             if !(error is PeerLacksPart) { ToleratedErrors.note("cannot fetch gzip checkpoints", error) }
             return false
         }
@@ -287,7 +289,7 @@ struct LazyIndexLoader: Sendable {
     }
 
     private func offer(
-        _ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader
+        _ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader
     ) async -> Offered {
         @Sendable func part(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
             switch (layer.file, kind) {
@@ -295,31 +297,32 @@ struct LazyIndexLoader: Sendable {
             case (let file?, .headers): return file.record
             case (let file?, .chunks) where file.chunkCount == 1:
                 return try ChunkIndex(file: file, states: []).chainedFile()
-            case (_?, .places): return nil
+            case (_?, .checkpoints): return nil
             default: break
             }
             guard let part = parts[kind] else { return nil }
-            return try await read(layer.archive, kind, part)
+            return try await read(layer.diffID, kind, part)
         }
         do {
-            async let voucher = read(layer.archive, .voucher, parts.voucher)
+            async let attestation = read(layer.diffID, .attestation, parts.attestation)
             async let headers = part(.headers)
             async let chunks = part(.chunks)
-            async let places = part(.places)
+            async let pendingCheckpoints = part(.checkpoints)
             var files: [File] = [
-                try File.sealed(name: "headers", await headers ?? []), try File.sealed(name: "voucher", await voucher),
+                try File.sealed(name: "headers", await headers ?? []),
+                try File.sealed(name: "voucher", await attestation),
             ]
             if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
-            let checkpoints: [UInt8]? = try await places
-            switch try await node.gate.offerLayer(layer.archive, files) {
+            let checkpoints: [UInt8]? = try await pendingCheckpoints
+            switch try await node.gate.offerLayer(layer.diffID, files) {
             case .untrusted: return .untrusted
-            case .present: return .taken(voucher: try await voucher, isNew: false)
+            case .present: return .taken(attestation: try await attestation, isNew: false)
             case .taken:
                 layers.noteObtained(layer.pair)
-                layers.forget(layer.archive)
-                if let checkpoints { try await layers.add(places: checkpoints, of: layer.pair) }
+                layers.forget(layer.diffID)
+                if let checkpoints { try await layers.add(checkpoints: checkpoints, of: layer.pair) }
             }
-            return .taken(voucher: try await voucher, isNew: true)
+            return .taken(attestation: try await attestation, isNew: true)
         } catch { return .failed(error) }
     }
 }

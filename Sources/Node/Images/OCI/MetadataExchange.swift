@@ -10,45 +10,51 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// The lazy index with which a node has mounted an image, as it is stored and sent to peers. It holds the vouchers; the
-/// other parts are with the layers.
+/// The lazy index with which a node has mounted an image, as it is stored and sent to peers. It holds the attestations;
+/// the other parts are with the layers.
 struct IndexDocument: Codable, Sendable {
     struct Layer: Codable, Sendable {
-        let archive: Digest
+        let diffID: Digest
         /// The digest of the compressed layer, which its places belong to.
         let compressed: Digest
         var parts: LazyIndex.Layer
-        let voucher: String
+        let attestation: String
 
-        var pair: LayerPair { LayerPair(stored: compressed, content: archive) }
+        var pair: LayerPair { LayerPair(stored: compressed, content: diffID) }
 
-        init(_ layer: OrdinaryImage.Layer, _ parts: LazyIndex.Layer, voucher: [UInt8]) {
-            (archive, compressed, self.parts) = (layer.archive, layer.descriptor.digest, parts)
-            self.voucher = String(decoding: voucher, as: UTF8.self)
+        init(_ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, attestation: [UInt8]) {
+            (diffID, compressed, self.parts) = (layer.diffID, layer.descriptor.digest, parts)
+            self.attestation = String(decoding: attestation, as: UTF8.self)
+        }
+
+        enum CodingKeys: String, CodingKey {
+            case diffID = "archive"
+            case compressed, parts
+            case attestation = "voucher"
         }
     }
 
     static let maxBytes: Int = 4 << 20
     /// The parts that peers request, in the order of their numbers.
-    private static let kinds: [LazyIndex.Kind] = [.headers, .chunks, .places]
+    private static let kinds: [LazyIndex.Kind] = [.headers, .chunks, .checkpoints]
 
     var layers: [Layer] = []
 
     var index: LazyIndex {
-        LazyIndex(layers: Dictionary(layers.map { ($0.archive, $0.parts) }) { first, _ in first })
+        LazyIndex(layers: Dictionary(layers.map { ($0.diffID, $0.parts) }) { first, _ in first })
     }
 
     /// The document with the places that a store has for its layers. It blocks.
-    func withPlaces(in content: ContentStore) -> IndexDocument {
+    func withCheckpoints(in content: ContentStore) -> IndexDocument {
         var copy: IndexDocument = self
         for (number, layer) in layers.enumerated() {
-            guard let named: Descriptor = layer.parts.places else { continue }
+            guard let named: Descriptor = layer.parts.checkpoints else { continue }
             let bytes: [UInt8]? = tolerating("cannot read gzip checkpoints") {
-                try content.places(of: layer.pair)?.contents(limit: LazyIndex.Kind.places.limit)
+                try content.checkpoints(of: layer.pair)?.contents(limit: LazyIndex.Kind.checkpoints.limit)
             }
-            copy.layers[number].parts.places = bytes.flatMap { bytes in
-                guard let size = LayerPlaces.tableSize(Array(bytes.prefix(LayerPlaces.headSize))),
-                    LayerPlaces(decoding: Array(bytes.prefix(size))) != nil
+            copy.layers[number].parts.checkpoints = bytes.flatMap { bytes in
+                guard let size = GzipCheckpoints.tableSize(Array(bytes.prefix(GzipCheckpoints.headSize))),
+                    GzipCheckpoints(decoding: Array(bytes.prefix(size))) != nil
                 else { return nil }
                 return Descriptor(mediaType: named.mediaType, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
             }
@@ -111,7 +117,7 @@ final class MetadataExchange: Sendable {
         }
     }
 
-    /// Announces the stored documents of an ordinary image.
+    /// Announces the stored documents of an OCI image.
     func announce(_ manifest: ResolvedManifest) async {
         share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         let hasConfig: Bool = !manifest.isModel || FileList.needsConfig(manifest: manifest.bytes)
@@ -284,7 +290,7 @@ final class MetadataExchange: Sendable {
     private func servedIndex(of image: Digest) async -> IndexDocument? {
         if let known: IndexDocument = served.withLock({ $0?.image == image ? $0?.index : nil }) { return known }
         guard let stored: IndexDocument = await storedIndex(of: image) else { return nil }
-        let index: IndexDocument = await disk.run { [content] in stored.withPlaces(in: content) }
+        let index: IndexDocument = await disk.run { [content] in stored.withCheckpoints(in: content) }
         served.withLock { $0 = (image, index) }
         return index
     }
@@ -297,12 +303,12 @@ final class MetadataExchange: Sendable {
             switch kind {
             case .headers:
                 await toleratingAbsence("cannot open a layer's tar metadata") {
-                    try await gate.layerHeaders(layer.archive)
+                    try await gate.layerHeaders(layer.diffID)
                 }
             case .chunks:
-                await toleratingAbsence("cannot open a chunk index") { try await gate.layerIndex(layer.archive) }
-            case .places: await disk.run { [content] in content.places(of: layer.pair) }
-            case .voucher: nil
+                await toleratingAbsence("cannot open a chunk index") { try await gate.layerIndex(layer.diffID) }
+            case .checkpoints: await disk.run { [content] in content.checkpoints(of: layer.pair) }
+            case .attestation: nil
             }
         let bytes: [UInt8]? = await disk.run {
             (tolerating("cannot read a metadata file") { try file?.contents(limit: kind.limit) }).flatMap {

@@ -30,13 +30,13 @@ struct OCIImageKind: ImageKind {
     func blobs(isNew: Bool) async throws -> [BlobParts] {
         if isNew {
             try manifest.checkDeviceLimit()
-            await puller.indexes.findPlaces(for: manifest)
+            await puller.indexes.findCheckpoints(for: manifest)
         }
         await puller.loader.exchange?.announce(manifest)
         var blobs: [BlobParts] = []
         for (layer, index) in manifest.devices {
-            let places = layer.isFile ? nil : await puller.indexes.layers.places(of: layer.pair)?.table
-            blobs.append(try BlobParts(layer, index, places, of: manifest))
+            let checkpoints = layer.isFile ? nil : await puller.indexes.layers.checkpoints(of: layer.pair)?.table
+            blobs.append(try BlobParts(layer, index, checkpoints, of: manifest))
         }
         return blobs
     }
@@ -57,10 +57,10 @@ struct OCIImageKind: ImageKind {
                 guard
                     let data = await toleratingAbsence(
                         "cannot read a layer's tar metadata",
-                        { try await puller.indexes.layers.data(of: layer.archive) })
+                        { try await puller.indexes.layers.data(of: layer.diffID) })
                 else { return }
                 parts.pipeline.post(
-                    .files(BlobKey(blob: layer.archive, index: index.digest), data.files(in: index.index)))
+                    .files(BlobKey(blob: layer.diffID, index: index.digest), data.files(in: index.index)))
             }
         }
     }

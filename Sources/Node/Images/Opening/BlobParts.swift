@@ -49,13 +49,13 @@ struct BlobParts: Sendable {
         }
     }
 
-    /// The parts of a layer of an ordinary image. Without places, a chunk is reached only from the layer's beginning.
+    /// The parts of a layer of an OCI image. Without checkpoints, a chunk is reached only from the layer's beginning.
     init(
-        _ layer: OrdinaryImage.Layer, _ known: ResolvedManifest.LayerIndex, _ places: LayerPlaces?,
+        _ layer: OCIImage.Layer, _ known: ResolvedManifest.LayerIndex, _ checkpoints: GzipCheckpoints?,
         of manifest: ResolvedManifest
     ) throws(AgentError) {
         try layer.requireKind(of: known.index)
-        key = BlobKey(blob: layer.archive, index: known.digest)
+        key = BlobKey(blob: layer.diffID, index: known.digest)
         indexBytes = known.bytes
         if layer.isFile {
             description = BlobDescription(
@@ -65,22 +65,24 @@ struct BlobParts: Sendable {
         }
         let count = known.index.count
         // zstd is entered at its beginning only. If reading stopped early, each further chunk would cost all before it.
-        let places = layer.compression == .zstd ? nil : places
+        let checkpoints = layer.compression == .zstd ? nil : checkpoints
         func end(_ stop: UInt64) -> UInt64 { min(stop + LayerDecoder.lookahead, layer.descriptor.size) }
-        let groups = (places?.places ?? []).enumerated().map { number, place in
-            let next = places.flatMap { number + 1 < $0.places.count ? $0.places[number + 1].chunk : nil }
-            let chunks = place.chunk..<max(place.chunk, next ?? count)
-            let stored = place.firstByte..<max(place.firstByte, end(place.end))
+        let groups = (checkpoints?.checkpoints ?? []).enumerated().map { number, checkpoint in
+            let next = checkpoints.flatMap {
+                number + 1 < $0.checkpoints.count ? $0.checkpoints[number + 1].chunk : nil
+            }
+            let chunks = checkpoint.chunk..<max(checkpoint.chunk, next ?? count)
+            let stored = checkpoint.firstByte..<max(checkpoint.firstByte, end(checkpoint.end))
             return BlobLayout.Group(
                 chunks: chunks, stored: stored,
-                stops: places?.stops(in: chunks).filter { stored.contains(end($0.stored)) }.map {
+                stops: checkpoints?.stops(in: chunks).filter { stored.contains(end($0.stored)) }.map {
                     .init(chunk: $0.chunk, stored: end($0.stored))
                 } ?? [])
         }
         let whole = BlobLayout.Group(chunks: 0..<count, stored: 0..<layer.descriptor.size)
         guard
             let layout = BlobLayout(known.index, archive: groups) ?? BlobLayout(known.index, archive: [whole])
-        else { throw AgentError(.image, "layer \(layer.archive) is empty but has file data") }
+        else { throw AgentError(.image, "layer \(layer.diffID) is empty but has file data") }
         description = BlobDescription(
             layout: layout, origins: manifest.origins, stored: layer.descriptor,
             form: .archive(layer.compression), manifest: manifest.digest)
@@ -101,11 +103,11 @@ struct BlobParts: Sendable {
     }
 }
 
-extension OrdinaryImage.Layer {
+extension OCIImage.Layer {
     /// Otherwise a model's file could be named as a tar layer, which needs no key.
     func requireKind(of index: ChunkIndex) throws(AgentError) {
         guard index.file == file else {
-            throw AgentError(.image, "layer \(archive) is not of the kind that its manifest declares")
+            throw AgentError(.image, "layer \(diffID) is not of the kind that its manifest declares")
         }
     }
 }

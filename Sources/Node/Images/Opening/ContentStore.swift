@@ -8,8 +8,10 @@ import RegistryClient
 /// Small verified files of the agent, by digest: docs/internals/formats/catalogue.md, "Metadata files". Thread-safe. Every call
 /// blocks on the disk, so run them on a `WorkQueue`.
 package struct ContentStore: Sendable {
-    package enum Kind: String, Sendable, CaseIterable {
-        case manifest, config, index, seek, places, image
+    package enum Kind: String, Sendable, CaseIterable, CustomStringConvertible {
+        case manifest, config, index, seek
+        case checkpoints = "places"
+        case image
         /// The lazy index that peers get, named by the image's manifest.
         case lazy
         /// The digests of the image indexes that led to an image, named by its manifest.
@@ -21,7 +23,10 @@ package struct ContentStore: Sendable {
         /// The keys of an image's layers, named by its manifest.
         case keys
         /// A layer's attestation, and the tar metadata that it covers if chunkgate's differs. Named by its pair.
-        case voucher, headers
+        case attestation = "voucher"
+        case headers
+
+        package var description: String { rawValue }
     }
 
     let directory: String
@@ -96,10 +101,10 @@ package struct ContentStore: Sendable {
         try stored(manifest).flatMap { try? ChunkdImage(manifest: $0.document, bytes: $0.bytes) }
     }
 
-    /// A stored manifest, with the config if the image is an ordinary one; nil when either is missing or damaged.
+    /// A stored manifest, with the config if the image is an OCI one; nil when either is missing or damaged.
     package func documents(of manifest: Digest) -> (manifest: [UInt8], config: [UInt8])? {
         guard let bytes = verified(.manifest, manifest, limit: Limits.maxManifestSize) else { return nil }
-        guard let document = try? OCIJSON.decode(Manifest.self, from: bytes), ImageManifest.isOrdinary(document),
+        guard let document = try? OCIJSON.decode(Manifest.self, from: bytes), ImageManifest.isOCI(document),
             ImageManifest.needsConfig(bytes)
         else {
             return (bytes, [])
@@ -115,7 +120,7 @@ package struct ContentStore: Sendable {
     /// Nil when the manifest is missing or damaged.
     func readListing(of manifest: Digest) throws(SystemError) -> ManifestListing? {
         guard let (document, bytes) = try stored(manifest) else { return nil }
-        guard ImageManifest.isOrdinary(document) else {
+        guard ImageManifest.isOCI(document) else {
             return (try? ChunkdImage(manifest: document, bytes: bytes)).map(ManifestListing.init)
         }
         let config: [UInt8]? =
@@ -123,23 +128,25 @@ package struct ContentStore: Sendable {
             ? try readVerified(.config, document.config.digest, limit: OCILimits.maxConfigSize) : []
         return ManifestListing(
             config: document.config.digest,
-            config.flatMap { try? OrdinaryImage(manifest: document, bytes: bytes, config: $0) })
+            config.flatMap { try? OCIImage(manifest: document, bytes: bytes, config: $0) })
     }
 
     /// Stores the documents of an image again if they are missing: its removal may have overlapped with its next pull.
     func restoreDocuments(of manifest: ResolvedManifest) throws(SystemError) {
         if access(path(.manifest, manifest.digest), F_OK) != 0 { try write(.manifest, manifest.digest, manifest.bytes) }
-        guard case .ordinary(_, let config) = manifest.content, !config.isEmpty else { return }
+        guard case .oci(_, let config) = manifest.content, !config.isEmpty else { return }
         let digest: Digest = manifest.document.config.digest
         if access(path(.config, digest), F_OK) != 0 { try write(.config, digest, config) }
     }
 
     /// The file with a layer's places. Releases before 0.3.0 named it by the compressed layer alone.
-    func places(of layer: LayerPair) -> File? { existing(.places, layer.id) ?? existing(.places, layer.stored) }
+    func checkpoints(of layer: LayerPair) -> File? {
+        existing(.checkpoints, layer.id) ?? existing(.checkpoints, layer.stored)
+    }
 
-    func removePlaces(of layer: LayerPair) {
-        remove(.places, layer.id)
-        remove(.places, layer.stored)
+    func removeCheckpoints(of layer: LayerPair) {
+        remove(.checkpoints, layer.id)
+        remove(.checkpoints, layer.stored)
     }
 
     /// Removes the files of one image. `unshared` are the items of its listing that no other image has.
@@ -148,9 +155,9 @@ package struct ContentStore: Sendable {
             switch item {
             case .config(let digest): remove(.config, digest)
             case .seekTable(let digest): remove(.seek, digest)
-            case .places(let pair):
-                removePlaces(of: pair)
-                for kind in [Kind.access, .voucher, .headers] { remove(kind, pair.id) }
+            case .checkpoints(let pair):
+                removeCheckpoints(of: pair)
+                for kind in [Kind.access, .attestation, .headers] { remove(kind, pair.id) }
             case .access, .chain: break
             }
         }

@@ -24,12 +24,12 @@ struct AuthorizedImage: Sendable {
     func open(in gate: GateClient, _ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws
         -> GateClient.Opened
     {
-        if case .ordinary = manifest.content {
+        if case .oci = manifest.content {
             guard manifest.request.inheritedLayers != nil else {
-                return try await gate.openOrdinary(manifest.digest, mount: mount, documents: documents)
+                return try await gate.openOCIImage(manifest.digest, mount: mount, documents: documents)
             }
             return try await gate.openPull(
-                manifest.digest, layers: manifest.layers.map(\.archive), documents: documents)
+                manifest.digest, layers: manifest.layers.map(\.diffID), documents: documents)
         }
         let files: [File] = try documents + blobs.map { try File.sealed(name: "index", $0.indexBytes) }
         if let names = manifest.names {

@@ -30,7 +30,7 @@ struct ImageKinds: Sendable {
     func of(_ manifest: ResolvedManifest) -> any ImageKind {
         switch manifest.content {
         case .chunkd(let image): NativeImageKind(manifest: manifest, image: image, parts: parts, access: access)
-        case .ordinary(_, let config):
+        case .oci(_, let config):
             OCIImageKind(
                 manifest: manifest, config: config, parts: parts, puller: puller, models: models, access: access)
         }

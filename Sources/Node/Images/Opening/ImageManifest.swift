@@ -10,7 +10,7 @@ package struct ImageManifest: Sendable {
         /// An image that chunkctl built.
         case chunkd(ChunkdImage)
         /// An image of other tools.
-        case ordinary(OrdinaryImage, config: [UInt8])
+        case oci(OCIImage, config: [UInt8])
     }
 
     package let digest: Digest
@@ -25,8 +25,8 @@ package struct ImageManifest: Sendable {
             let manifest = try OCIJSON.decode(Manifest.self, from: bytes)
             document = manifest
             content =
-                Self.isOrdinary(manifest)
-                ? .ordinary(try OrdinaryImage(manifest: manifest, bytes: bytes, config: config), config: config)
+                Self.isOCI(manifest)
+                ? .oci(try OCIImage(manifest: manifest, bytes: bytes, config: config), config: config)
                 : .chunkd(try ChunkdImage(manifest: manifest, bytes: bytes))
         } catch {
             let reason: String? =
@@ -39,30 +39,30 @@ package struct ImageManifest: Sendable {
         self.bytes = bytes
     }
 
-    package static func isOrdinary(_ manifest: Manifest) -> Bool {
+    package static func isOCI(_ manifest: Manifest) -> Bool {
         manifest.layers.first?.mediaType != MediaTypes.bootstrap
     }
 
-    /// Whether the config is needed to mount an ordinary image. Most models are described by their manifest alone.
+    /// Whether the config is needed to mount an OCI image. Most models are described by their manifest alone.
     static func needsConfig(_ bytes: [UInt8]) -> Bool {
         !FileList.isModel(manifest: bytes) || FileList.needsConfig(manifest: bytes)
     }
 
-    package var isModel: Bool { if case .ordinary(let image, _) = content { image.files != nil } else { false } }
+    package var isModel: Bool { if case .oci(let image, _) = content { image.files != nil } else { false } }
 
     /// The files of a model, without those in its tar layers.
-    var files: [FileList.File] { if case .ordinary(let image, _) = content { image.files?.files ?? [] } else { [] } }
+    var files: [FileList.File] { if case .oci(let image, _) = content { image.files?.files ?? [] } else { [] } }
 
     /// All layers of an OCI image. Other kinds have none.
-    var allLayers: [OrdinaryImage.Layer] { if case .ordinary(let image, _) = content { image.layers } else { [] } }
+    var allLayers: [OCIImage.Layer] { if case .oci(let image, _) = content { image.layers } else { [] } }
 
-    /// The names that a built image wishes for its blobs; nil unless it was built of an ordinary image.
+    /// The names that a built image wishes for its blobs; nil unless it was built of an OCI image.
     package var wishedNames: [Digest]? {
         guard case .chunkd(let image) = content, image.blobs.contains(where: { $0.layer != nil }) else { return nil }
         return image.blobs.map(\.name)
     }
 
-    /// Size of the bootstrap in bytes; 0 for an ordinary image, whose bootstrap the gate makes.
+    /// Size of the bootstrap in bytes; 0 for an OCI image, whose bootstrap the gate makes.
     package var bootstrapSize: UInt64 { if case .chunkd(let image) = content { image.bootstrap.size } else { 0 } }
 
     /// The digests of the parts that peers may give each other, by their numbers on the wire (docs/internals/formats/content.md).
@@ -72,5 +72,5 @@ package struct ImageManifest: Sendable {
     }
 
     /// The chain IDs of its layers, lowest first.
-    package var chains: [Digest] { ChainID.all(of: allLayers.map(\.archive)) }
+    package var chains: [Digest] { ChainID.all(of: allLayers.map(\.diffID)) }
 }

@@ -92,7 +92,7 @@ package struct ImageOpener {
     }
 
     /// Makes an image independent of containerd's snapshots, which may take layers that containerd has unpacked.
-    package func makeWhole(_ digest: Digest) async throws {
+    package func makeComplete(_ digest: Digest) async throws {
         guard table.states[digest]?.info.isPartial == true else { return }
         _ = try await open(try await resolver.storedManifest(digest).scoped(to: nil), name: nil, mount: false)
     }
@@ -113,7 +113,7 @@ package struct ImageOpener {
         pulls.update()
         parts.pipeline.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
-        recorder.addPlaces(blobs)
+        recorder.addLocations(blobs)
         space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
         return (manifest, opened.info)
     }
@@ -189,7 +189,7 @@ package struct ImageOpener {
             pulls.update()
             hydrator.start(manifest.digest)
             if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
-            recorder.addPlaces(blobs)
+            recorder.addLocations(blobs)
             space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
             kind.guideReadAhead()
             if let lookup {
@@ -297,7 +297,7 @@ package struct ImageOpener {
         for (blob, key) in zip(info.blobs, keys) {
             let size = (Int(blob.chunkCount) + 7) / 8
             let bits: [UInt8] =
-                if blob.graduated || blob.residentCount == blob.chunkCount {
+                if blob.fullyCached || blob.residentCount == blob.chunkCount {
                     [UInt8](repeating: 0xFF, count: size)
                 } else if blob.residentCount == 0 {
                     [UInt8](repeating: 0, count: size)

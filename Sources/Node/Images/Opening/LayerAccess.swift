@@ -35,20 +35,20 @@ final class LayerAccess {
 
     /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
     func check(_ manifest: ResolvedManifest) async throws {
-        let (all, wanted): ([OrdinaryImage.Layer], Set<Digest>) = (
-            manifest.allLayers, Set(manifest.layers.map(\.archive))
+        let (all, wanted): ([OCIImage.Layer], Set<Digest>) = (
+            manifest.allLayers, Set(manifest.layers.map(\.diffID))
         )
         // containerd gives an image the snapshots of its lowest layers in any case.
-        for (layer, chain) in zip(all, ChainID.all(of: all.map(\.archive))).dropFirst(
+        for (layer, chain) in zip(all, ChainID.all(of: all.map(\.diffID))).dropFirst(
             manifest.request.inheritedLayers ?? 0)
         {
-            if layer.isFile || !wanted.contains(layer.archive) { continue }
+            if layer.isFile || !wanted.contains(layer.diffID) { continue }
             if await isKnown(layer.pair, orChain: manifest.isModel ? nil : chain) { continue }
-            let index: ChunkIndex? = manifest.devices.first { $0.layer.archive == layer.archive }?.index.index
+            let index: ChunkIndex? = manifest.devices.first { $0.layer.diffID == layer.diffID }?.index.index
             if let index { try layer.requireKind(of: index) }
             parts.logger.info(
                 "a layer of another image is downloaded to verify that this image has it too",
-                metadata: ["image": "\(manifest.reference)", "layer": "\(layer.archive)"])
+                metadata: ["image": "\(manifest.reference)", "layer": "\(layer.diffID)"])
             let limit: UInt64 = (index?.rawSize ?? 0) + UInt64(Limits.maxLayerHeaders)
             try await manifest.origins.asking { @Sendable repository in
                 try await verify(layer, from: puller.source(repository, for: manifest, peers: nil), limit: limit)
@@ -69,15 +69,15 @@ final class LayerAccess {
     /// Downloads all of a layer and compares it with its diff ID. A sample would not do: most of a private layer may be
     /// public. Nothing is stored.
     /// - Parameter limit: the archive has no more bytes than this.
-    private func verify(_ layer: OrdinaryImage.Layer, from source: PieceSource, limit: UInt64) async throws {
+    private func verify(_ layer: OCIImage.Layer, from source: PieceSource, limit: UInt64) async throws {
         let mismatch = AgentError(
             .image,
-            "layer \(layer.descriptor.digest) of \(source.origin.name) does not have the diff ID \(layer.archive) "
+            "layer \(layer.descriptor.digest) of \(source.origin.name) does not have the diff ID \(layer.diffID) "
                 + "that the image's config lists")
         var download = PieceDownload(table: PieceTable(layer.descriptor), store: nil, source: source)
         download.source.patience = .zero
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
-            of: layer.archive, guaranteed: Self.piecesAtOnce, extra: SharedAllowance(0), download.bytes)
+            of: layer.diffID, guaranteed: Self.piecesAtOnce, extra: SharedAllowance(0), download.bytes)
         defer { pieces.close() }
         let (decoder, archive): (LayerDecoder, ArchiveHash) = (try LayerDecoder(layer.compression), ArchiveHash())
         while let piece = try await pieces.next(window: Self.piecesAtOnce) {
@@ -93,6 +93,6 @@ final class LayerAccess {
                 {}
             }
         }
-        guard archive.hasher.finalize() == layer.archive else { throw mismatch }
+        guard archive.hasher.finalize() == layer.diffID else { throw mismatch }
     }
 }

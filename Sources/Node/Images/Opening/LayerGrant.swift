@@ -42,12 +42,12 @@ struct LayerGrant {
 
     private func largestIncompleteLayer(of manifest: ResolvedManifest) async -> Descriptor? {
         // containerd uses its snapshots of the lowest layers in any case.
-        let inherited = Set(manifest.allLayers.prefix(manifest.request.inheritedLayers ?? 0).map(\.archive))
+        let inherited = Set(manifest.allLayers.prefix(manifest.request.inheritedLayers ?? 0).map(\.diffID))
         let incomplete = Set(await parts.pipeline.incompleteLayers())
         return zip(manifest.devices.map(\.layer), manifest.keys).filter { layer, key in
-            let isDownloaded: Bool = manifest.fullReasons[layer.archive] != nil
+            let isDownloaded: Bool = manifest.fullReasons[layer.diffID] != nil
             let isComplete: Bool = !table.states.images(with: key).isEmpty && !incomplete.contains(key)
-            return !inherited.contains(layer.archive) && !isDownloaded && !isComplete
+            return !inherited.contains(layer.diffID) && !isDownloaded && !isComplete
         }.map(\.0.descriptor).max { $0.size < $1.size }
     }
 

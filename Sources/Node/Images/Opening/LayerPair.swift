@@ -14,8 +14,8 @@ struct LayerPair: Hashable, Sendable {
     var id: Digest { SHA256.hash(Array("chunkd layer pair 1\0".utf8) + stored.rawBytes + content.rawBytes) }
 }
 
-extension OrdinaryImage.Layer {
-    var pair: LayerPair { LayerPair(stored: descriptor.digest, content: archive) }
+extension OCIImage.Layer {
+    var pair: LayerPair { LayerPair(stored: descriptor.digest, content: diffID) }
 }
 
 extension ChunkdImage.Blob {

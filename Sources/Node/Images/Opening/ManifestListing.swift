@@ -8,7 +8,7 @@ struct ManifestListing: Sendable {
         case config(Digest)
         case seekTable(Digest)
         /// The places of a layer, and what is kept of it for peers.
-        case places(LayerPair)
+        case checkpoints(LayerPair)
         /// The image has shown that it may use this content, or this chain of layers.
         case access(LayerPair)
         case chain(Digest)
@@ -24,18 +24,18 @@ struct ManifestListing: Sendable {
     }
 
     /// - Parameter image: nil if the config is missing.
-    init(config: Digest, _ image: OrdinaryImage?) {
+    init(config: Digest, _ image: OCIImage?) {
         files = [.config(config)]
         guard let image else { return }
-        files += image.layers.map { .places($0.pair) }
-        let chains: [Digest] = ChainID.all(of: image.layers.map(\.archive))
+        files += image.layers.map { .checkpoints($0.pair) }
+        let chains: [Digest] = ChainID.all(of: image.layers.map(\.diffID))
         layers = zip(image.layers, chains).map { ($0.pair, image.files == nil ? $1 : nil) }
     }
 
     init(_ manifest: ImageManifest) {
         switch manifest.content {
         case .chunkd(let image): self.init(image)
-        case .ordinary(let image, _): self.init(config: manifest.document.config.digest, image)
+        case .oci(let image, _): self.init(config: manifest.document.config.digest, image)
         }
     }
 

@@ -15,10 +15,10 @@ package struct RawManifest: Sendable {
     /// The digest that the registry returned for the reference: this one, or an index's. Nil if it was read from disk.
     var named: Digest?
 
-    package var isOrdinary: Bool { ordinary != nil }
+    package var isOCI: Bool { oci != nil }
     package var isModel: Bool { FileList.isModel(manifest: bytes) }
-    fileprivate var ordinary: Manifest? {
-        (try? OCIJSON.decode(Manifest.self, from: bytes)).flatMap { ImageManifest.isOrdinary($0) ? $0 : nil }
+    fileprivate var oci: Manifest? {
+        (try? OCIJSON.decode(Manifest.self, from: bytes)).flatMap { ImageManifest.isOCI($0) ? $0 : nil }
     }
 }
 
@@ -118,7 +118,7 @@ struct ManifestLoader: Sendable {
     func load(_ document: RawManifest) async throws -> ResolvedManifest {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
         let manifest: ResolvedManifest
-        if let part = document.ordinary?.config {
+        if let part = document.oci?.config {
             for origin in origins { await registry.restoreRecords(from: bytes, of: origin.reference) }
             let config: [UInt8] =
                 ImageManifest.needsConfig(bytes)
@@ -172,10 +172,10 @@ struct ManifestLoader: Sendable {
     /// Adds the chunk indexes of the layers that the gate has.
     func located(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         var indexes: [Digest: ResolvedManifest.LayerIndex?] = [:]
-        for layer in manifest.allLayers where indexes[layer.archive] == nil {
+        for layer in manifest.allLayers where indexes[layer.diffID] == nil {
             // A layer that the gate does not have is brought before the image is opened.
             await toleratingAbsence("cannot read a chunk index") { () async throws -> Void in
-                indexes.updateValue(try await index(of: layer.archive), forKey: layer.archive)
+                indexes.updateValue(try await index(of: layer.diffID), forKey: layer.diffID)
             }
         }
         return manifest.with(indexes: indexes)

@@ -80,10 +80,11 @@ package final class OriginChallenge: Sendable {
         var rest: Range<UInt64> = isRetry ? 0..<stored.size : planned
         let data: LayerData = try await layers.data(of: blob.key.blob)
         let pair = LayerPair(stored: stored.digest, content: blob.key.blob)
-        let places: KnownLayers.Places? = rest.lowerBound == 0 ? nil : await layers.places(of: pair)
+        let checkpoints: KnownLayers.Checkpoints? = rest.lowerBound == 0 ? nil : await layers.checkpoints(of: pair)
         let reader: LayerReader? = await work.run {
             try? LayerSource.reader(
-                chunk..<chunk + 1, layout, compression, data, at: places.map { ($0, $0.table.place(of: chunk)) },
+                chunk..<chunk + 1, layout, compression, data,
+                at: checkpoints.map { ($0, $0.table.checkpoint(of: chunk)) },
                 isChecked: true)
         }
         guard let reader else { return false }

@@ -48,7 +48,7 @@ package struct ResolvedManifest: Sendable {
     package var document: Manifest { image.document }
     package var content: ImageManifest.Content { image.content }
     package var isModel: Bool { image.isModel }
-    var allLayers: [OrdinaryImage.Layer] { image.allLayers }
+    var allLayers: [OCIImage.Layer] { image.allLayers }
 
     /// The best of the repositories. Unlike the request's, it can change when origins are added.
     package var reference: Reference { origins[0].reference }
@@ -91,19 +91,19 @@ package struct ResolvedManifest: Sendable {
     // MARK: - Layers
 
     /// The layers in the request's scope.
-    var layers: [OrdinaryImage.Layer] {
-        let all: [OrdinaryImage.Layer] = allLayers
-        return request.scope?.compactMap { archive in all.first { $0.archive == archive } } ?? all
+    var layers: [OCIImage.Layer] {
+        let all: [OCIImage.Layer] = allLayers
+        return request.scope?.compactMap { diffID in all.first { $0.diffID == diffID } } ?? all
     }
 
     /// The manifest for a pull by containerd, which needs the layers in `range`. It has those below, and this image becomes
     /// another source of the ones that chunkd provides.
     func forContainers(_ range: Range<Int>) -> ResolvedManifest {
-        guard case .ordinary(let image, _) = content else { return self }
-        let wanted: Set<Digest> = Set(image.layers[range].map(\.archive))
-            .union(image.layers[..<range.lowerBound].map(\.archive).filter { indexes[$0] != nil })
+        guard case .oci(let image, _) = content else { return self }
+        let wanted: Set<Digest> = Set(image.layers[range].map(\.diffID))
+            .union(image.layers[..<range.lowerBound].map(\.diffID).filter { indexes[$0] != nil })
         var copy: ResolvedManifest = self
-        copy.request.scope = image.layers.map(\.archive).filter(wanted.contains)
+        copy.request.scope = image.layers.map(\.diffID).filter(wanted.contains)
         copy.request.inheritedLayers = range.lowerBound
         return copy
     }
@@ -130,26 +130,26 @@ package struct ResolvedManifest: Sendable {
         return copy
     }
 
-    /// Layers whose file data is not known yet, each once. Only ordinary images have any.
-    package var missingLayers: [OrdinaryImage.Layer] {
+    /// Layers whose file data is not known yet, each once. Only OCI images have any.
+    package var missingLayers: [OCIImage.Layer] {
         var seen: Set<Digest> = []
-        return layers.filter { indexes[$0.archive] == nil && seen.insert($0.archive).inserted }
+        return layers.filter { indexes[$0.diffID] == nil && seen.insert($0.diffID).inserted }
     }
 
     /// The tar layers that the gate has: the devices, and those without file data, which no scope lists.
-    var storedLayers: [OrdinaryImage.Layer] {
-        let empty: [OrdinaryImage.Layer] = allLayers.filter { indexes[$0.archive].map { $0 == nil } ?? false }
+    var storedLayers: [OCIImage.Layer] {
+        let empty: [OCIImage.Layer] = allLayers.filter { indexes[$0.diffID].map { $0 == nil } ?? false }
         return (devices.map(\.layer) + empty).filter { !$0.isFile }
     }
 
     /// The missing layers that are tar archives.
-    var missingArchives: [OrdinaryImage.Layer] { missingLayers.filter { !$0.isFile } }
+    var missingDiffIDs: [OCIImage.Layer] { missingLayers.filter { !$0.isFile } }
 
-    /// The layers of an ordinary image that have a device, in the order of the devices.
-    package var devices: [(layer: OrdinaryImage.Layer, index: LayerIndex)] {
+    /// The layers of an OCI image that have a device, in the order of the devices.
+    package var devices: [(layer: OCIImage.Layer, index: LayerIndex)] {
         var seen: Set<Digest> = []
         return layers.compactMap { layer in
-            guard seen.insert(layer.archive).inserted, let index = indexes[layer.archive] ?? nil else { return nil }
+            guard seen.insert(layer.diffID).inserted, let index = indexes[layer.diffID] ?? nil else { return nil }
             return (layer, index)
         }
     }
@@ -167,14 +167,14 @@ package struct ResolvedManifest: Sendable {
         return "up to \(count) of its layers have file data, limit \(Limits.maxBlobsPerImage)"
     }
 
-    /// The blobs in the order of the devices. Those of an ordinary image with missing layers are not complete.
+    /// The blobs in the order of the devices. Those of an OCI image with missing layers are not complete.
     package var keys: [BlobKey] {
         switch content {
         case .chunkd(let image):
             zip(names ?? image.blobs.map(\.descriptor.digest), image.blobs).map {
                 BlobKey(blob: $0, index: $1.index.digest)
             }
-        case .ordinary: devices.map { BlobKey(blob: $0.layer.archive, index: $0.index.digest) }
+        case .oci: devices.map { BlobKey(blob: $0.layer.diffID, index: $0.index.digest) }
         }
     }
 
@@ -182,7 +182,7 @@ package struct ResolvedManifest: Sendable {
     package func traceBlobs() throws(OCISpecError) -> [AccessTrace.Blob] {
         switch content {
         case .chunkd(let image): return try image.traceBlobs()
-        case .ordinary: return devices.map { .init(digest: $0.layer.archive, chunks: $0.index.index.count) }
+        case .oci: return devices.map { .init(digest: $0.layer.diffID, chunks: $0.index.index.count) }
         }
     }
 }

@@ -40,13 +40,13 @@ package final class LayerExchange: Sendable {
     private let logger: Logger
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
-    private let pulls: Mutex<[WireID: SharedPull]> = Mutex([:])
+    private let pulls: Mutex<[WireID: LayerSpool]> = Mutex([:])
     /// Nil unless the agent can read containerd's blobs.
-    let kept: KeptLayers?
+    let kept: ContainerdBlobs?
 
     package init(
         cluster: ClusterNode, budget: SpaceBudget, work: WorkQueue, logger: Logger, keepsAll: Bool = false,
-        kept: KeptLayers? = nil
+        kept: ContainerdBlobs? = nil
     ) {
         self.kept = kept
         (self.cluster, self.work) = (cluster, work)
@@ -59,13 +59,13 @@ package final class LayerExchange: Sendable {
     /// of the pulls.
     /// - Parameter source: for the pieces that peers request.
     /// - Returns: the pull of each unit that has one, and why layers without one, or all, do without peers.
-    func join(_ units: [Unit], from source: PieceSource) async -> (pulls: [SharedPull?], reason: UnsharedReason?) {
+    func join(_ units: [Unit], from source: PieceSource) async -> (pulls: [LayerSpool?], reason: UnsharedReason?) {
         // A single piece comes from the registry sooner than peers are found. A cluster that indexes every pull shares it
         // anyway, since its purpose is one copy per image.
         let isLarge: Bool = units.flatMap(Self.sizes).reduce(0) { $0 + LayerPieces.count(in: $1) } > 1
         let reason: UnsharedReason? = cluster.isAlone ? .noPeers : isLarge || keepsAll ? nil : .smallPull
         guard reason == nil || keepsAll else { return (units.map { _ in nil }, reason) }
-        var found: [SharedPull?] = []
+        var found: [LayerSpool?] = []
         for unit in units {
             do { found.append(try await begin(unit, source)) } catch {
                 found.append(nil)
@@ -82,10 +82,10 @@ package final class LayerExchange: Sendable {
         unit.layers.filter { unit.missing.contains($0.digest) }.map { min($0.size, maxUnitBytes + 1) }
     }
 
-    private func begin(_ unit: Unit, _ source: PieceSource) async throws -> SharedPull? {
-        var found: SharedPull? = use(.layers(unit.name, key: unit.key), for: unit.missing)
+    private func begin(_ unit: Unit, _ source: PieceSource) async throws -> LayerSpool? {
+        var found: LayerSpool? = use(.layers(unit.name, key: unit.key), for: unit.missing)
         if found == nil { found = try await make(unit, source) }
-        guard let pull: SharedPull = found else { return nil }
+        guard let pull: LayerSpool = found else { return nil }
         // An earlier pull may have wanted other layers.
         do { try await work.run { try pull.reserve() } } catch {
             pull.end()
@@ -94,7 +94,7 @@ package final class LayerExchange: Sendable {
         return pull
     }
 
-    private func make(_ unit: Unit, _ source: PieceSource) async throws -> SharedPull? {
+    private func make(_ unit: Unit, _ source: PieceSource) async throws -> LayerSpool? {
         let size: UInt64 = Self.sizes(unit).reduce(0, +)
         if pulls.withLock({ $0.values.reduce(size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
         let (reservation, file): (SpaceBudget.Reservation, File) = try await work.run { [budget] in
@@ -105,19 +105,19 @@ package final class LayerExchange: Sendable {
         defer { dropExpired() }
         return use(
             parts.id, for: unit.missing,
-            orElse: SharedPull(parts, pieces, in: file, reservation, from: source))
+            orElse: LayerSpool(parts, pieces, in: file, reservation, from: source))
     }
 
     /// The verified pieces of a layer from this repository, which are then kept for longer; nil when they are gone.
-    func keep(_ layer: Digest, from repository: Reference) -> SharedPull? {
-        let pull: SharedPull? = pulls.withLock { Array($0.values) }
+    func keep(_ layer: Digest, from repository: Reference) -> LayerSpool? {
+        let pull: LayerSpool? = pulls.withLock { Array($0.values) }
             .first { $0.has(layer) && $0.source.origin.name == repository.name }
         pull?.touch()
         return pull
     }
 
     /// Begins to use the image with this id, so that it is not forgotten meanwhile.
-    private func use(_ id: WireID, for missing: [Digest], orElse new: SharedPull? = nil) -> SharedPull? {
+    private func use(_ id: WireID, for missing: [Digest], orElse new: LayerSpool? = nil) -> LayerSpool? {
         pulls.withLock { pulls in
             if let known = pulls[id], !known.isLost {
                 known.begin(missing)

@@ -40,7 +40,7 @@ struct PieceSource: Sendable {
     }
 }
 
-/// Holds the pieces of downloads on disk, for peers. `SharedPull` does that for layers, and `FilePieces` for models.
+/// Holds the pieces of downloads on disk, for peers. `LayerSpool` does that for layers, and `FilePieces` for models.
 protocol PieceStore: Sendable {
     /// Whether what it has written is gone.
     var isLost: Bool { get }
@@ -48,7 +48,7 @@ protocol PieceStore: Sendable {
     var waitsForPeers: Bool { get }
     func part(_ number: Int, of blob: Digest) -> PeerPart?
     /// Writes a piece that has arrived. Nil if it stays in memory, for as long as this node has requested it.
-    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place?
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location?
     func note(_ number: Int, of blob: Digest, isHere: Bool)
     /// Notes that no peer delivered a piece in time.
     func noteLatePiece()
@@ -89,13 +89,13 @@ struct PieceDownload: Sendable {
     /// The piece's bytes. Unless the store has them, they are fetched again the next time.
     func bytes(of number: Int) async throws -> [UInt8] {
         while true {
-            let place: PieceTable.Place = try await self.place(of: number)
-            guard place.offset != nil || table.move(number, from: place.file, to: nil) else { continue }
-            let bytes: [UInt8] = try await read(number, at: place)
-            if place.offset == nil {
-                table.recycle(place.file, of: number)
+            let location: PieceTable.Location = try await self.place(of: number)
+            guard location.offset != nil || table.move(number, from: location.file, to: nil) else { continue }
+            let bytes: [UInt8] = try await read(number, at: location)
+            if location.offset == nil {
+                table.recycle(location.file, of: number)
             } else if store?.isLost == true {
-                table.move(number, from: place.file, to: nil)
+                table.move(number, from: location.file, to: nil)
                 continue
             }
             return bytes
@@ -104,9 +104,9 @@ struct PieceDownload: Sendable {
 
     /// A memory file that starts with the piece.
     func buffer(with number: Int) async throws -> File {
-        let place: PieceTable.Place = try await self.place(of: number)
-        guard place.offset != nil else { return place.file }
-        let (buffer, bytes): (File, [UInt8]) = (try table.emptyBuffer(), try await read(number, at: place))
+        let location: PieceTable.Location = try await self.place(of: number)
+        guard location.offset != nil else { return location.file }
+        let (buffer, bytes): (File, [UInt8]) = (try table.emptyBuffer(), try await read(number, at: location))
         try await source.work.run { try buffer.writeAll(bytes, at: 0) }
         return buffer
     }
@@ -139,10 +139,10 @@ struct PieceDownload: Sendable {
         }
     }
 
-    private func place(of number: Int) async throws -> PieceTable.Place {
+    private func place(of number: Int) async throws -> PieceTable.Location {
         while true {
             try Task.checkCancellation()
-            if let place = table.request(number) { return place }
+            if let location = table.request(number) { return location }
             let (flight, isNew): (Flight, Bool) = table.flights.begin(number) { try await fetch(number) }
             do { try await flight.wait() } catch  where isNew {
                 flight.cancel()
@@ -153,12 +153,14 @@ struct PieceDownload: Sendable {
         }
     }
 
-    private func read(_ number: Int, at place: PieceTable.Place) async throws -> [UInt8] {
-        try await source.work.run { try place.file.bytes(at: place.offset ?? 0, count: table.range(of: number).count) }
+    private func read(_ number: Int, at location: PieceTable.Location) async throws -> [UInt8] {
+        try await source.work.run {
+            try location.file.bytes(at: location.offset ?? 0, count: table.range(of: number).count)
+        }
     }
 
-    private func hash(_ number: Int, at place: PieceTable.Place) async throws -> Digest {
-        let bytes: [UInt8] = try await read(number, at: place)
+    private func hash(_ number: Int, at location: PieceTable.Location) async throws -> Digest {
+        let bytes: [UInt8] = try await read(number, at: location)
         return await source.work.run { SHA256.hash(bytes) }
     }
 
@@ -169,8 +171,8 @@ struct PieceDownload: Sendable {
     func doubt() async -> Bool {
         // The hashes show later which peer was wrong.
         var hashes: [Int: Digest] = [:]
-        for (number, place) in table.placesFromPeers {
-            hashes[number] = await tolerating("cannot hash a peer's piece") { try await hash(number, at: place) }
+        for (number, location) in table.locationsFromPeers {
+            hashes[number] = await tolerating("cannot hash a peer's piece") { try await hash(number, at: location) }
         }
         let (dropped, isWorthRetrying): ([Int], Bool) = table.doubt(hashes)
         for number in dropped { store?.note(number, of: digest, isHere: false) }
@@ -189,7 +191,7 @@ struct PieceDownload: Sendable {
 
     /// Answers a peer's request. `mayFetch` and `wait` are those of `PartProvider`.
     /// - Parameter relays: bounds the pieces that are fetched only for peers; nil if none may be.
-    func answer(_ number: Int, mayFetch: Bool, wait: Duration, relays: SharedAllowance?) async -> WholeAnswer {
+    func answer(_ number: Int, mayFetch: Bool, wait: Duration, relays: SharedAllowance?) async -> PartAnswer {
         let end: ContinuousClock.Instant = .now + wait
         var hasWaited: Bool = false
         if mayFetch { table.noteRelayed(number) }
@@ -198,7 +200,7 @@ struct PieceDownload: Sendable {
             var flight: Flight? = table.flights.running[number]
             let isAtOrigin: Bool = table.isAtOrigin(number)
             if store?.isLost == true { return .absent }
-            if let place = table.lend(number) { return .here(place.file, from: place.offset ?? 0) { _ in } }
+            if let location = table.lend(number) { return .here(location.file, from: location.offset ?? 0) { _ in } }
             if flight == nil, mayFetch, !hasWaited, let relays {
                 flight = relay(number, relays)
                 if flight == nil { return .coming }
@@ -235,9 +237,9 @@ struct PieceDownload: Sendable {
             isAwaited: !source.priority.isBackground || source.engine.queue.isAwaited(blob: digest),
             peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
         source.stalls.note(source.origin.name, isFromPeer: sender != nil)
-        let memory = PieceTable.Place(file: buffer, offset: nil)
+        let memory = PieceTable.Location(file: buffer, offset: nil)
         let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
-        let kept: PieceTable.Place? = await store?.keep(
+        let kept: PieceTable.Location? = await store?.keep(
             number, of: digest, from: buffer, isRequested: table.isRequested(number))
         if kept != nil { table.recycle(buffer, of: number) }
         if table.finish(attempt, at: kept ?? memory, from: sender, hash: hash) {

@@ -7,7 +7,7 @@ import Synchronization
 
 /// Where the pieces of one blob are, and who sent them. It outlives an attempt, which the next one resumes. Thread-safe.
 final class PieceTable: Sendable {
-    struct Place: Sendable {
+    struct Location: Sendable {
         let file: File
         /// Nil for a buffer in memory, which holds only this piece.
         let offset: UInt64?
@@ -29,7 +29,7 @@ final class PieceTable: Sendable {
         var route: Route = .peers
         /// Counts the times that pieces were dropped. Those in flight then are dropped when they arrive.
         var generation: Int = 0
-        var held: [Int: Place] = [:]
+        var held: [Int: Location] = [:]
         var senders: [Int: NodeName] = [:]
         /// What peers sent before a mismatch, and whether the origin's piece differs.
         var evidence: [Int: (peer: NodeName, hash: Digest, differs: Bool)] = [:]
@@ -58,10 +58,12 @@ final class PieceTable: Sendable {
     var count: Int { LayerPieces.count(in: blob.size) }
     func range(of number: Int) -> Range<UInt64> { LayerPieces.range(of: number, in: blob.size) }
 
-    var held: [Int: Place] { state.withLock { $0.held } }
+    var held: [Int: Location] { state.withLock { $0.held } }
     var isFromPeers: Bool { state.withLock { !$0.senders.isEmpty } }
     var isConfirmed: Bool { state.withLock { $0.isConfirmed } }
-    var placesFromPeers: [Int: Place] { state.withLock { state in state.held.filter { state.senders[$0.key] != nil } } }
+    var locationsFromPeers: [Int: Location] {
+        state.withLock { state in state.held.filter { state.senders[$0.key] != nil } }
+    }
     func isRequested(_ number: Int) -> Bool { state.withLock { number < $0.requested } }
     func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
 
@@ -78,7 +80,7 @@ final class PieceTable: Sendable {
     // MARK: - Using pieces
 
     /// Notes that this node needs a piece. Nil if it is missing.
-    func request(_ number: Int) -> Place? {
+    func request(_ number: Int) -> Location? {
         state.withLock { state in
             state.requested = max(state.requested, number + 1)
             return state.held[number]
@@ -86,19 +88,19 @@ final class PieceTable: Sendable {
     }
 
     /// A piece for a peer.
-    func lend(_ number: Int) -> Place? {
+    func lend(_ number: Int) -> Location? {
         state.withLock { state in
-            if let place = state.held[number], place.offset == nil { state.lent.insert(number) }
+            if let location = state.held[number], location.offset == nil { state.lent.insert(number) }
             return state.held[number]
         }
     }
 
     /// False if the piece is no longer in `file`. With nil, it may be anywhere.
     @discardableResult
-    func move(_ number: Int, from file: File?, to place: Place?) -> Bool {
+    func move(_ number: Int, from file: File?, to location: Location?) -> Bool {
         state.withLock { state in
             guard file == nil || state.held[number]?.file === file else { return false }
-            state.held[number] = place
+            state.held[number] = location
             return true
         }
     }
@@ -118,7 +120,7 @@ final class PieceTable: Sendable {
     }
 
     /// Drops all pieces, and returns where they were.
-    func clear() -> [Place] {
+    func clear() -> [Location] {
         defer { for flight in flights.running.values { flight.cancel() } }
         return state.withLock { state in
             defer { state = State(route: state.route, generation: state.generation + 1, evidence: state.evidence) }
@@ -143,12 +145,12 @@ final class PieceTable: Sendable {
     }
 
     /// False if the piece is not wanted any more.
-    func finish(_ attempt: Attempt, at place: Place, from sender: NodeName?, hash: Digest?) -> Bool {
+    func finish(_ attempt: Attempt, at location: Location, from sender: NodeName?, hash: Digest?) -> Bool {
         state.withLock { [number = attempt.number] state in
-            guard attempt.generation == state.generation, place.offset != nil || number < state.requested else {
+            guard attempt.generation == state.generation, location.offset != nil || number < state.requested else {
                 return false
             }
-            (state.held[number], state.senders[number]) = (place, sender)
+            (state.held[number], state.senders[number]) = (location, sender)
             if let sent = state.evidence[number]?.hash { state.evidence[number]?.differs = hash != sent }
             return true
         }
@@ -157,7 +159,7 @@ final class PieceTable: Sendable {
     // MARK: - Verdicts
 
     /// Drops the pieces that peers sent, or else all, and takes the next route.
-    /// - Parameter hashes: those of `placesFromPeers`.
+    /// - Parameter hashes: those of `locationsFromPeers`.
     func doubt(_ hashes: [Int: Digest]) -> (dropped: [Int], isWorthRetrying: Bool) {
         state.withLock { state in
             let (senders, wasLast): ([Int: NodeName], Bool) = (state.senders, state.route == .pastCaches)

@@ -41,7 +41,8 @@ final class Hydrator {
     func start(_ digest: Digest) {
         guard let state = table.states[digest], let delay = delay(state), state.info.mounted,
             state.isDescribed,
-            jobs[digest] == nil, state.info.blobs.contains(where: { !$0.graduated && $0.residentCount < $0.chunkCount })
+            jobs[digest] == nil,
+            state.info.blobs.contains(where: { !$0.fullyCached && $0.residentCount < $0.chunkCount })
         else { return }
         jobs[digest] = pipeline.hydrate(state.keys, after: delay)
     }

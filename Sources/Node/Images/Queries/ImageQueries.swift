@@ -35,13 +35,13 @@ package struct ImageQueries {
         }
         let blobs = Set(table.states.values.flatMap(\.keys)).filter { $0.blob == digest }.sorted { $0.index < $1.index }
         if !blobs.isEmpty { return ("blob", blobs.map { Target(key: $0, chunk: nil, registry: registry(of: $0)) }) }
-        let places = try await parts.catalogue.places(of: [digest]).first ?? []
-        guard !places.isEmpty else {
+        let locations = try await parts.catalogue.locations(of: [digest]).first ?? []
+        guard !locations.isEmpty else {
             throw AgentError(
                 .notFound,
                 "\(digest) is not an image, blob or chunk on this node, or containerd unpacked it before chunkd ran")
         }
-        return ("chunk", places.map { Target(key: $0.blob, chunk: $0.chunk, registry: registry(of: $0.blob)) })
+        return ("chunk", locations.map { Target(key: $0.blob, chunk: $0.chunk, registry: registry(of: $0.blob)) })
     }
 
     /// The digest in `text` if it is whole. Else the digest of the only blob here that begins with `text`, unless an
@@ -84,7 +84,7 @@ package struct ImageQueries {
     private static func summary(_ blob: GateProtocol.BlobInfo) -> BlobSummary {
         BlobSummary(
             digest: blob.digest, rawBytes: blob.rawSize, residentBytes: blob.residentBytes,
-            chunks: UInt64(blob.chunkCount), residentChunks: UInt64(blob.residentCount), graduated: blob.graduated)
+            chunks: UInt64(blob.chunkCount), residentChunks: UInt64(blob.residentCount), fullyCached: blob.fullyCached)
     }
 
     /// Limit of inodes that are looked at for a name.
@@ -114,7 +114,7 @@ package struct ImageQueries {
         if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
             return try ChunkIndex(caibx: bytes)
         }
-        // chunkgate has those of ordinary images.
+        // chunkgate has those of OCI images.
         guard let file = try await parts.gate.layerIndex(key.blob) else { return nil }
         return try await parts.disk.run { try ChunkIndex(caibx: try file.contents(limit: Limits.maxChunkIndexSize)) }
     }

@@ -19,13 +19,19 @@ package actor Scrubber {
         /// Start of the last pass; nil before the first.
         var begun: Double?
         /// Nil when no pass is under way.
-        var place: ScrubPlace?
+        var cursor: ScrubCursor?
         /// Counts of the pass under way, or of the last one.
         var bytes: UInt64 = 0
         var damaged: UInt64 = 0
         var repaired: UInt64 = 0
         /// End of the last pass that was completed.
         var ended: Double?
+
+        enum CodingKeys: String, CodingKey {
+            case begun
+            case cursor = "place"
+            case bytes, damaged, repaired, ended
+        }
     }
 
     /// Pause between checks whether there is something to do.
@@ -74,7 +80,7 @@ package actor Scrubber {
     /// Part of `chunkctl stat`.
     package var stat: ScrubStat {
         ScrubStat(
-            isRunning: progress.place != nil, checkedBytes: progress.bytes, damagedChunks: progress.damaged,
+            isRunning: progress.cursor != nil, checkedBytes: progress.bytes, damagedChunks: progress.damaged,
             repairedChunks: progress.repaired,
             lastPassSecondsAgo: progress.ended.map { max(0, WallClock.seconds - $0) })
     }
@@ -85,9 +91,9 @@ package actor Scrubber {
             // A new node's first pass should find it empty, and not hash its first image during the download.
             return progress.begun == nil ? .milliseconds(100) : Self.idlePause
         }
-        if progress.place == nil {
+        if progress.cursor == nil {
             guard isDue else { return min(Self.idlePause, settings.interval) }
-            progress = Progress(begun: WallClock.seconds, place: ScrubPlace(), ended: progress.ended)
+            progress = Progress(begun: WallClock.seconds, cursor: ScrubCursor(), ended: progress.ended)
         }
         do throws(AgentError) {
             guard try await parts.gate.counters()[.blockedReaders] ?? 0 == 0 else { return Self.readersPause }
@@ -95,9 +101,11 @@ package actor Scrubber {
                 let images: [GateProtocol.ImageInfo] = try await parts.gate.list()
                 (known, knownUntil) = ((connection, images), .now + .milliseconds(50) * max(0, images.count - 16))
             }
-            guard let target = progress.place?.target(in: known?.images ?? []) else { return await endPass() }
+            guard let target = progress.cursor?.target(in: known?.images ?? []) else { return await endPass() }
             // With each new image the list is requested again, so that images added since are hashed too.
-            if target.place.chunk == 0, target.place.image != progress.place?.image, .now >= knownUntil { known = nil }
+            if target.cursor.chunk == 0, target.cursor.image != progress.cursor?.image, .now >= knownUntil {
+                known = nil
+            }
             let pause = try await check(target)
             if ContinuousClock.now - saved >= Self.savingInterval { await save() }
             return pause
@@ -116,18 +124,18 @@ package actor Scrubber {
         return age < 0 || age >= settings.interval / .seconds(1)
     }
 
-    private func check(_ target: ScrubPlace.Target) async throws(AgentError) -> Duration {
+    private func check(_ target: ScrubCursor.Target) async throws(AgentError) -> Duration {
         let start = ContinuousClock.now
         let mean = max(1, target.blob.rawSize / UInt64(target.blob.chunkCount))
         let rate = settings.rateBytesPerSecond
         // One request covers at most one second's worth of bytes, since the gate mounts nothing meanwhile.
         let count = min(
-            GateProtocol.maxVerifyChunks, Int(target.blob.chunkCount) - target.place.chunk,
+            GateProtocol.maxVerifyChunks, Int(target.blob.chunkCount) - target.cursor.chunk,
             rate.map { max(1, Int(clamping: $0 / mean)) } ?? .max)
-        let result = try await parts.gate.verify(target.blob.handle, first: target.place.chunk, count: count)
-        var next = target.place
+        let result = try await parts.gate.verify(target.blob.handle, first: target.cursor.chunk, count: count)
+        var next = target.cursor
         next.chunk += max(1, result.checked + result.absent)
-        progress.place = next
+        progress.cursor = next
         let bytes = UInt64(result.checked) * mean
         progress.bytes += bytes
         parts.metrics.scrubbedBytes.increment(by: bytes)
@@ -139,11 +147,11 @@ package actor Scrubber {
         return max(.zero, .seconds(Double(bytes) / Double(rate)) - (ContinuousClock.now - start))
     }
 
-    private func replace(_ chunks: [Int], of target: ScrubPlace.Target) async {
+    private func replace(_ chunks: [Int], of target: ScrubCursor.Target) async {
         progress.damaged += UInt64(chunks.count)
         var problem = ""
         do {
-            let repaired = try await images.refetch(chunks, blob: target.place.blob, of: target.manifest)
+            let repaired = try await images.refetch(chunks, blob: target.cursor.blob, of: target.manifest)
             progress.repaired += UInt64(repaired.count)
             if repaired.count < chunks.count { problem = "\(chunks.count - repaired.count) chunks are still absent" }
         } catch { problem = "\(error)" }
@@ -163,7 +171,7 @@ package actor Scrubber {
                 "bytes": "\(progress.bytes)", "damagedChunks": "\(progress.damaged)",
                 "repairedChunks": "\(progress.repaired)", "seconds": "\(Int(now - (progress.begun ?? now)))",
             ])
-        progress.place = nil
+        progress.cursor = nil
         progress.ended = now
         known = nil
         await save()

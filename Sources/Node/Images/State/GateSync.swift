@@ -176,7 +176,7 @@ package final class GateSync {
 
     /// Whether readers of the image may miss a chunk.
     private static func isNeeded(_ info: GateProtocol.ImageInfo) -> Bool {
-        info.mounted && !info.blobs.allSatisfy(\.graduated)
+        info.mounted && !info.blobs.allSatisfy(\.fullyCached)
     }
 
     /// Waits briefly until this node is in step with the gate, since data that the gate has must not be fetched again.
@@ -284,7 +284,7 @@ package final class GateSync {
             let images = await toleratingAbsence("cannot list chunkgate's images", { try await parts.gate.list() })
         else { return nil }
         var repositories: Set<String> = []
-        for image in images where !image.blobs.allSatisfy(\.graduated) {
+        for image in images where !image.blobs.allSatisfy(\.fullyCached) {
             if let known = table.states[image.manifest]?.repository { repositories.insert(known.name) }
             do throws(CatalogueError) {
                 repositories.formUnion(try await parts.catalogue.image(image.manifest)?.origins.map(\.repository) ?? [])
@@ -292,7 +292,7 @@ package final class GateSync {
                 return nil
             }
         }
-        let names = Set(images.flatMap(\.blobs).filter { !$0.graduated }.map(\.digest))
+        let names = Set(images.flatMap(\.blobs).filter { !$0.fullyCached }.map(\.digest))
         let pulled: Set<String> = await opener.pulls.repositories(of: names)
         return isSynced ? repositories.union(pulled) : nil
     }

@@ -100,10 +100,10 @@ package final class ImageRecorder {
     }
 
     /// The chunks of a model's file have no digests of their own, so no other blob can use them.
-    func addPlaces(_ blobs: [BlobParts]) {
+    func addLocations(_ blobs: [BlobParts]) {
         Task {
             for blob in blobs where !blob.isFile {
-                await attempt { try await $0.addPlaces(of: blob.key, blob.description.layout.index) }
+                await attempt { try await $0.addLocations(of: blob.key, blob.description.layout.index) }
             }
         }
     }
@@ -144,11 +144,11 @@ package final class ImageRecorder {
                     manifest: info.manifest, origins: origins, references: references,
                     lastUsed: kept?.lastUsed ?? WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: blobs))
             for (key, device) in zip(manifest.keys, manifest.devices) where !device.layer.isFile {
-                try await parts.catalogue.addPlaces(of: key, device.index.index)
+                try await parts.catalogue.addLocations(of: key, device.index.index)
             }
             for key in manifest.keys where manifest.devices.isEmpty {
                 if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
-                    try await parts.catalogue.addPlaces(of: key, try ChunkIndex(caibx: bytes))
+                    try await parts.catalogue.addLocations(of: key, try ChunkIndex(caibx: bytes))
                 }
             }
         } catch {

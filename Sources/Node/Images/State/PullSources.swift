@@ -85,7 +85,7 @@ package final class PullSources {
     /// Looking up the other images would only cost their registries requests.
     package func note(_ image: Reference, with layers: Set<Digest>) async -> Bool {
         let isNeeded: Bool = table.states.values.contains { state in
-            state.info.blobs.contains { !$0.graduated && layers.contains($0.digest) }
+            state.info.blobs.contains { !$0.fullyCached && layers.contains($0.digest) }
         }
         guard isNeeded, let digest = image.digest else { return false }
         await load()

@@ -56,7 +56,7 @@ final class PulledDocuments: Sendable {
         }
         if FileList.isModel(manifest: found.bytes) { return [] }
         let config: [UInt8] =
-            ImageManifest.isOrdinary(found.manifest) ? try await config(found.manifest.config, image, mayDownload) : []
+            ImageManifest.isOCI(found.manifest) ? try await config(found.manifest.config, image, mayDownload) : []
         let manifest: ImageManifest? = try? ImageManifest(
             digest: found.descriptor.digest, bytes: found.bytes, config: config, name: image.name)
         switch manifest?.content {
@@ -65,9 +65,9 @@ final class PulledDocuments: Sendable {
             return native.blobs.flatMap { blob in
                 Set([blob.name, blob.descriptor.digest]).map { Self.layer($0, blob.descriptor) }
             }
-        case .ordinary(let ordinary, _):
-            return zip(ordinary.layers, ChainID.all(of: ordinary.layers.map(\.archive))).map {
-                Self.layer($0.archive, $0.descriptor, chain: $1, $0.compression)
+        case .oci(let oci, _):
+            return zip(oci.layers, ChainID.all(of: oci.layers.map(\.diffID))).map {
+                Self.layer($0.diffID, $0.descriptor, chain: $1, $0.compression)
             }
         }
     }

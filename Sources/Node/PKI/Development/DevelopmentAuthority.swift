@@ -122,8 +122,8 @@ package struct DevelopmentAuthority: Sendable {
     private static func write(
         _ template: CertificateTemplate, signer: DevelopmentAuthority?, file: String, in directory: String, force: Bool
     ) throws(PKIError) -> Files {
-        let place: Workplace = try Workplace(in: directory)
-        defer { place.remove() }
+        let staging: Workplace = try Workplace(in: directory)
+        defer { staging.remove() }
         let files: Files = Files(certificate: "\(directory)/\(file).crt", key: "\(directory)/\(file).key")
         if !force { try Workplace.refuse(existing: [files.certificate, files.key]) }
         let pair: KeyPair
@@ -136,8 +136,8 @@ package struct DevelopmentAuthority: Sendable {
         } catch { throw PKIError(.signing, "cannot sign with the CA in \(signer?.directory ?? directory): \(error)") }
         // The key comes first. A process that watches both files sees a pair that does not fit, and waits for the
         // certificate.
-        try place.put(pair.pem, as: files.key, mode: 0o600, force: force)
-        try place.put(certificate, as: files.certificate, mode: 0o644, force: force)
+        try staging.put(pair.pem, as: files.key, mode: 0o600, force: force)
+        try staging.put(certificate, as: files.certificate, mode: 0o644, force: force)
         return files
     }
 

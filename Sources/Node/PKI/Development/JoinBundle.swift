@@ -25,9 +25,9 @@ package struct JoinBundle: Codable, Equatable, Sendable {
         for name: NodeName, by authority: DevelopmentAuthority, validity: DevelopmentAuthority.Validity, seeds: [String]
     ) throws {
         try Self.check(seeds)
-        let place: Workplace = try Workplace(in: authority.directory)
-        defer { place.remove() }
-        let files: DevelopmentAuthority.Files = try authority.issue(name, validity: validity, output: place.path)
+        let staging: Workplace = try Workplace(in: authority.directory)
+        defer { staging.remove() }
+        let files: DevelopmentAuthority.Files = try authority.issue(name, validity: validity, output: staging.path)
         func text(_ path: String) throws -> String { PEM.text(of: try readProcFile(path)) }
         certificate = try text(files.certificate)
         key = try text(files.key)
@@ -56,20 +56,21 @@ package struct JoinBundle: Codable, Equatable, Sendable {
     /// Checks the identity as chunkd does at its start, and returns the report of the certificate. `directory` takes
     /// temporary files.
     package func verify(in directory: String) throws -> CertificateReport {
-        let place: Workplace = try Workplace(in: directory)
-        defer { place.remove() }
-        for (name, text) in [("certificate", certificate), ("key", key), ("ca", ca)] { try place.write(name, text) }
+        let staging: Workplace = try Workplace(in: directory)
+        defer { staging.remove() }
+        for (name, text) in [("certificate", certificate), ("key", key), ("ca", ca)] { try staging.write(name, text) }
         func refusal(_ why: String) -> PKIError {
-            PKIError(.invalidArgument, "the join bundle cannot be used: " + why.replacing(place.path + "/", with: ""))
+            PKIError(.invalidArgument, "the join bundle cannot be used: " + why.replacing(staging.path + "/", with: ""))
         }
         do {
-            let report: CertificateReport = try CertificateReport.read(place.at("certificate"), bundle: place.at("ca"))[
-                0]
+            let report: CertificateReport = try CertificateReport.read(
+                staging.at("certificate"), bundle: staging.at("ca"))[
+                    0]
             guard report.problems.isEmpty else { throw refusal(report.problems.joined(separator: "; ")) }
             guard report.kind == "node", let domain = report.trustDomain.flatMap({ TrustDomain($0) }) else {
                 throw refusal("its certificate is not that of a node")
             }
-            try IdentityFiles(bundle: place.at("ca"), certificate: place.at("certificate"), key: place.at("key"))
+            try IdentityFiles(bundle: staging.at("ca"), certificate: staging.at("certificate"), key: staging.at("key"))
                 .check(trustDomain: domain)
             return report
         } catch let error as IdentityError { throw refusal(error.message) }

@@ -27,7 +27,7 @@ package struct TrustDomain: Hashable, Sendable, CustomStringConvertible {
     /// `spiffe://<trust-domain>/chunkd/node/<name>`
     package func id(of name: NodeName) -> String { Self.scheme + text + Self.path + name.text }
 
-    /// `spiffe://<trust-domain>/chunkd/indexer/<name>`: no node has it, so no node can vouch for layers.
+    /// `spiffe://<trust-domain>/chunkd/indexer/<name>`: no node has it, so no node can attest layers.
     package func id(ofIndexer name: NodeName) -> String { Self.scheme + text + Self.indexerPath + name.text }
     private static let indexerPath = "/chunkd/indexer/"
 

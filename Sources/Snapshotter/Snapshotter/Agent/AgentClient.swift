@@ -11,7 +11,7 @@ struct AgentClient: Sendable {
         /// chunkd reports that it has had the image mounted.
         case mounted
         /// containerd has to unpack the image.
-        case ordinary
+        case oci
         /// The image is one of chunkd's and cannot be mounted now, or it is not yet known whether it is one. containerd
         /// has to try again.
         case unavailable(String)
@@ -83,7 +83,7 @@ extension AgentClient.Answer {
         self =
             switch outcome {
             case .mounted: .mounted
-            case .leftToContainerd: .ordinary
+            case .leftToContainerd: .oci
             case .undecided: .undecided("chunkd cannot get its manifest: see its log")
             case .failed, .nodeUnavailable: .unavailable("chunkd cannot mount it now: see its log")
             case .registryFailing: registry("returns server errors (5xx)")

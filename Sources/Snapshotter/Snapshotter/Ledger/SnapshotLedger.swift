@@ -331,7 +331,7 @@ package final class SnapshotLedger: Sendable {
     }
 }
 
-/// The columns `image` and `reference`. A layer of an ordinary image has its chain ID in the first, and the manifest behind
+/// The columns `image` and `reference`. A layer of an OCI image has its chain ID in the first, and the manifest behind
 /// the reference in the second. An older chunksnap finds no such image, and says so; it never shows other layers.
 extension SnapshotRecord.Image {
     var origin: String { chain == nil ? reference : "\(reference) \(manifest.hex)" }

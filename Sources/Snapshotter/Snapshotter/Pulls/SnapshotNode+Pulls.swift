@@ -45,7 +45,7 @@ extension SnapshotNode {
                 guard error.code == .notFound else { throw error }
                 return .undecided(reason: "chunkd reports that it is mounted, but chunkgate has no such image")
             }
-        case .ordinary: return .left
+        case .oci: return .left
         case .unavailable(let reason): throw SnapshotError(.unavailable, "image \(layer.manifest): \(reason)")
         case .undecided(let reason): return .undecided(reason: reason)
         }
@@ -79,7 +79,7 @@ extension SnapshotNode {
         let name = lowest.map { "layer \($0) of image \(image.manifest)" } ?? "image \(image.manifest)"
         switch await fetch(image, from: lowest) {
         case .mounted: return
-        case .ordinary: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
+        case .oci: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
         case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")
         case .undecided(let reason):
             throw SnapshotError(.unavailable, "\(name) cannot be mounted without chunkd: \(reason)")

@@ -35,8 +35,8 @@ extension DistributionSimulation {
         pump(id, at: node)
     }
 
-    /// Whether the upload desk has a place for an upload whose next chunk is here. If not, the asker is told.
-    private mutating func hasPlace(_ id: UInt64, _ upload: DistributionNode.Upload, at node: DistributionNode) -> Bool {
+    /// Whether the upload desk has a slot for an upload whose next chunk is here. If not, the asker is told.
+    private mutating func hasSlot(_ id: UInt64, _ upload: DistributionNode.Upload, at node: DistributionNode) -> Bool {
         guard upload.ticket == nil, options.objects == nil else { return true }
         let segment = layout.segment(of: upload.next)
         switch node.desk.ask(
@@ -67,7 +67,7 @@ extension DistributionSimulation {
                 return
             }
             if node.resident[upload.next] {
-                guard hasPlace(id, upload, at: node) else { return }
+                guard hasSlot(id, upload, at: node) else { return }
                 node.uploads[id]?.next += 1
                 node.uploads[id]?.onTheWay += 1
                 node.uploads[id]?.progress += 1

@@ -2,8 +2,8 @@ import ChunkModel
 import HTTPServing
 import PeerNetwork
 
-/// The connections between simulated nodes. `Admission`, `Places` and `RequestBudget` decide here as they do in a
-/// node's server. Connections are kept as a node's client keeps them.
+/// The connections between simulated nodes. `Admission`, `ConnectionSlots` and `RequestBudget` decide here as they do
+/// in a node's server. Connections are kept as a node's client keeps them.
 struct SimulatedConnections {
     /// Chunks and messages use separate connections. The messages here are mounts.
     enum Kind {
@@ -35,7 +35,7 @@ struct SimulatedConnections {
 
     private struct Server {
         var admission: Admission
-        var places: Places<UInt64>
+        var slots: ConnectionSlots<UInt64>
         var budget = RequestBudget(RequestBudget.Limits())
         /// The time when the event loop has finished the handshakes that it has begun.
         var free = Duration.zero
@@ -67,7 +67,7 @@ struct SimulatedConnections {
     init(_ names: [NodeName], descriptors: Int) {
         self.names = names
         let limits = PeerServerLimits(descriptors: descriptors)
-        let server = Server(admission: Admission(limits), places: Places(limit: limits.connections))
+        let server = Server(admission: Admission(limits), slots: ConnectionSlots(limit: limits.connections))
         servers = [Server](repeating: server, count: names.count)
         clients = [Client](repeating: Client(), count: names.count)
     }
@@ -87,7 +87,7 @@ struct SimulatedConnections {
         }
         let id = next
         next += 1
-        switch servers[to].places.enter(id, from: address) {
+        switch servers[to].slots.enter(id, from: address) {
         case .free: break
         case .insteadOf(let other): close(other)
         case .full:
@@ -103,7 +103,7 @@ struct SimulatedConnections {
         return .new(id, ready: servers[to].free)
     }
 
-    private func count(of node: Int) -> Int { servers[node].places.count + clients[node].count }
+    private func count(of node: Int) -> Int { servers[node].slots.count + clients[node].count }
 
     /// Notes that the handshake of a new connection is over. Returns false when the connection is closed, because a
     /// newcomer got its place or its node has too many connections.
@@ -124,7 +124,7 @@ struct SimulatedConnections {
     mutating func begin(_ id: UInt64, now: Duration) -> Bool {
         guard let connection = connections[id] else { return false }
         connections[id]?.uses += 1
-        servers[connection.to].places.note(id, isWaiting: false)
+        servers[connection.to].slots.note(id, isWaiting: false)
         let verdict = servers[connection.to].budget.begin(names[connection.from], connection.kind.call, now: now)
         connections[id]?.isCounted = verdict == .go
         return verdict == .go
@@ -141,7 +141,7 @@ struct SimulatedConnections {
     mutating func release(_ id: UInt64) -> Int {
         guard let connection = connections[id] else { return 0 }
         endCount(id, connection)
-        servers[connection.to].places.note(id, isWaiting: true)
+        servers[connection.to].slots.note(id, isWaiting: true)
         clients[connection.from].idle[connection.kind, default: []].append(id)
         let limit: Int = connection.kind == .chunks ? limits.idleConnections : limits.idleGossipConnections
         if let idle = clients[connection.from].idle[connection.kind], idle.count > limit { close(idle[0]) }
@@ -163,7 +163,7 @@ struct SimulatedConnections {
         endCount(id, connection)
         connections[id] = nil
         let name = names[connection.from]
-        servers[connection.to].places.leave(id)
+        servers[connection.to].slots.leave(id)
         if connection.isShaking {
             servers[connection.to].admission.endHandshake(name.text)
         } else {

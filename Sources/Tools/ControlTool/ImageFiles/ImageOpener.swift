@@ -12,7 +12,7 @@ import RegistryClient
 package struct ImageOpener: Sendable {
     let registry: RegistryClient
     let platform: Platform?
-    /// File with the authorities whose indexers may vouch for the layers of ordinary images.
+    /// File with the authorities whose indexers may attest the layers of OCI images.
     let indexers: String
     /// The setting `indexer.repository`; empty without one.
     let indexRepository: String
@@ -82,13 +82,13 @@ package struct ImageOpener: Sendable {
             pem.isEmpty ? nil : try await finder.index(of: published, at: location, trusting: pem)
         }
         return ModelOpener(
-            location: location, reader: reader, index: index, authorities: VoucherAuthorities(pem: pem),
+            location: location, reader: reader, index: index, authorities: AttestationAuthorities(pem: pem),
             downloads: TemporaryDownloads(directory: temporaryDirectory, work: work, progress: progress))
     }
 
     // MARK: - Whole images
 
-    /// Fetches all layers of an ordinary image, and packs them into a temporary OCI layout.
+    /// Fetches all layers of an OCI image, and packs them into a temporary OCI layout.
     private func unpacked<Value: Sendable>(
         _ location: ImageDestination, _ digest: Digest, because reason: String, _ work: WorkQueue,
         _ body: @Sendable (ImageFiles) async throws -> Value

@@ -42,22 +42,22 @@ package struct IndexFinder: Sendable {
             }
         case .registry(let reference):
             if reference.isHub { return nil }
-            var places: [IndexSearch.Repository] = [.ofImage(reference.withoutSelection)]
+            var candidates: [IndexSearch.Repository] = [.ofImage(reference.withoutSelection)]
             if !repository.isEmpty {
-                do { places.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {
+                do { candidates.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {
                     Console.note("chunkctl: no lazy index from \(repository): \(error)")
                 }
             }
-            for place in places {
-                var search: IndexSearch = IndexSearch(client, for: image, in: place)
+            for candidate in candidates {
+                var search: IndexSearch = IndexSearch(client, for: image, in: candidate)
                 while let index = await search.next() {
-                    let reader: IndexPartReader = IndexPartReader(index, in: place.reference, client)
+                    let reader: IndexPartReader = IndexPartReader(index, in: candidate.reference, client)
                     let found: Found = Found(index: index, read: reader.read)
                     if await isChosen(found) { return found }
                 }
                 guard let error = search.errors.first else { continue }
-                if case .ofImage = place, first == nil { throw error }
-                Console.note("chunkctl: no lazy index from \(place.reference.name): \(error)")
+                if case .ofImage = candidate, first == nil { throw error }
+                Console.note("chunkctl: no lazy index from \(candidate.reference.name): \(error)")
             }
         }
         return first

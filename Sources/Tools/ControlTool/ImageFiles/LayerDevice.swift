@@ -7,16 +7,16 @@ import Integrity
 import LazyIndex
 import OCISpec
 
-/// A layer of an ordinary image, which is read through its lazy index (docs/internals/formats/lazy.md).
+/// A layer of an OCI image, which is read through its lazy index (docs/internals/formats/lazy.md).
 struct LayerDevice: ImageDevice {
-    /// Fetches the places where the layer can be entered.
-    typealias Places = @Sendable () async throws -> [UInt8]
+    /// Fetches the checkpoints where the layer can be entered.
+    typealias Checkpoints = @Sendable () async throws -> [UInt8]
 
-    let layer: OrdinaryImage.Layer
+    let layer: OCIImage.Layer
     let index: ChunkIndex
     /// The archive without its file data, compressed with zstd.
     let headers: [UInt8]
-    let places: Places?
+    let checkpoints: Checkpoints?
     /// Reads the compressed layer.
     let source: FileDownload.Source
     let work: WorkQueue
@@ -24,12 +24,12 @@ struct LayerDevice: ImageDevice {
     func open() async throws -> any ChunkReader {
         let data = try await work.run { try LayerData(compressedHeaders: headers) }
         var file: [UInt8] = []
-        if let places { file = try await places() }
-        return LayerChunks(self, data, places: file)
+        if let checkpoints { file = try await checkpoints() }
+        return LayerChunks(self, data, checkpoints: file)
     }
 }
 
-/// Takes chunks out of a compressed layer. It goes on where it is, or enters the layer at a place further on.
+/// Takes chunks out of a compressed layer. It goes on where it is, or enters the layer at a checkpoint further on.
 private actor LayerChunks: ChunkReader {
     /// How far the layer was read.
     private struct Cursor {
@@ -47,26 +47,26 @@ private actor LayerChunks: ChunkReader {
     nonisolated var isSequential: Bool { true }
     private let device: LayerDevice
     private let data: LayerData
-    private let placesFile: [UInt8]
+    private let checkpointsFile: [UInt8]
     /// Nil when the layer can only be read from its beginning.
-    private var places: LayerPlaces?
+    private var checkpoints: GzipCheckpoints?
     private var cursor: Cursor?
     private var bypassesCaches = false
 
-    init(_ device: LayerDevice, _ data: LayerData, places file: [UInt8]) {
+    init(_ device: LayerDevice, _ data: LayerData, checkpoints file: [UInt8]) {
         self.device = device
         self.data = data
         index = device.index
-        placesFile = file
-        places = LayerPlaces.tableSize(Array(file.prefix(LayerPlaces.headSize))).flatMap {
-            LayerPlaces(decoding: Array(file.prefix($0)))
+        checkpointsFile = file
+        checkpoints = GzipCheckpoints.tableSize(Array(file.prefix(GzipCheckpoints.headSize))).flatMap {
+            GzipCheckpoints(decoding: Array(file.prefix($0)))
         }
     }
 
     func chunks(_ numbers: Range<Int>) async throws -> [[UInt8]] {
         do { return try await read(numbers) } catch let error as ImageBuildError { throw error } catch {
-            // Either the place where reading began is wrong, or a mirror or a cache has sent wrong bytes.
-            (cursor, places, bypassesCaches) = (nil, nil, true)
+            // Either the checkpoint where reading began is wrong, or a mirror or a cache has sent wrong bytes.
+            (cursor, checkpoints, bypassesCaches) = (nil, nil, true)
             do { return try await read(numbers) } catch let error as ImageBuildError { throw error } catch {
                 throw ImageBuildError(.corruptSource, "layer \(device.layer.descriptor.digest)", cause: error)
             }
@@ -76,9 +76,9 @@ private actor LayerChunks: ChunkReader {
     private func read(_ numbers: Range<Int>) async throws -> [[UInt8]] {
         var cursor = try cursor(at: numbers.lowerBound)
         self.cursor = nil
-        let end = places.map { places in
-            let stop = places.stops(in: numbers.upperBound - 1..<Int.max).first { _ in true }?.stored
-            return (stop ?? places.place(of: numbers.upperBound - 1).end) + LayerDecoder.lookahead
+        let end = checkpoints.map { checkpoints in
+            let stop = checkpoints.stops(in: numbers.upperBound - 1..<Int.max).first { _ in true }?.stored
+            return (stop ?? checkpoints.checkpoint(of: numbers.upperBound - 1).end) + LayerDecoder.lookahead
         }
         var found: [[UInt8]] = []
         while true {
@@ -109,22 +109,22 @@ private actor LayerChunks: ChunkReader {
 
     /// The cursor from which a chunk is reached with the fewest bytes.
     private func cursor(at chunk: Int) throws -> Cursor {
-        let place = places?.place(of: chunk)
-        if let cursor, cursor.chunk <= chunk, cursor.stored >= place?.firstByte ?? 0 { return cursor }
+        let checkpoint = checkpoints?.checkpoint(of: chunk)
+        if let cursor, cursor.chunk <= chunk, cursor.stored >= checkpoint?.firstByte ?? 0 { return cursor }
         let decoder: LayerDecoder
-        if let place {
-            guard place.chunk < index.count, place.window.upperBound <= placesFile.count else {
+        if let checkpoint {
+            guard checkpoint.chunk < index.count, checkpoint.window.upperBound <= checkpointsFile.count else {
                 throw DamagedChunk(number: chunk, cause: "its checkpoint is outside the layer")
             }
-            let window: [UInt8] = try LayerPlaces.window(from: Array(placesFile[place.window]))
-            decoder = try LayerDecoder(device.layer.compression, at: place, window: window)
+            let window: [UInt8] = try GzipCheckpoints.window(from: Array(checkpointsFile[checkpoint.window]))
+            decoder = try LayerDecoder(device.layer.compression, at: checkpoint, window: window)
         } else {
             decoder = try LayerDecoder(device.layer.compression)
         }
         let reader: LayerReader = LayerReader(
-            decoder, .init(index[chunk].range.lowerBound..<index.rawSize, of: data, from: place?.archive ?? 0),
+            decoder, .init(index[chunk].range.lowerBound..<index.rawSize, of: data, from: checkpoint?.archive ?? 0),
             checking: (chunk..<index.count).map { index[$0] })
-        return Cursor(reader: reader, stored: place?.firstByte ?? 0, chunk: chunk)
+        return Cursor(reader: reader, stored: checkpoint?.firstByte ?? 0, chunk: chunk)
     }
 
     /// Fetches more input. `end` is the offset in the compressed layer that is probably far enough.

@@ -13,27 +13,27 @@ struct ModelOpener: Sendable {
     let location: ImageDestination
     let reader: any ImageReader
     let index: IndexFinder.Found?
-    let authorities: VoucherAuthorities
+    let authorities: AttestationAuthorities
     let downloads: TemporaryDownloads
 
-    func open(_ model: OrdinaryImage, digest: Digest) async throws -> ImageFiles {
-        var devices: [(archive: Digest, size: UInt64, device: any ImageDevice)] = []
+    func open(_ model: OCIImage, digest: Digest) async throws -> ImageFiles {
+        var devices: [(diffID: Digest, size: UInt64, device: any ImageDevice)] = []
         var headers: [Digest: [UInt8]] = [:]
-        for layer in model.layers where headers[layer.archive] == nil {
+        for layer in model.layers where headers[layer.diffID] == nil {
             if let file = layer.file {
                 let path: String = model.files?.files.first { $0.content == file }?.path ?? ""
                 let device: FileDevice = FileDevice(
                     file: file, name: "\(path.debugDescription) of \(location)", source: source(of: layer),
                     trustedIndex: { try await chunkIndex(of: layer) },
                     downloads: downloads)
-                devices.append((layer.archive, file.size, device))
+                devices.append((layer.diffID, file.size, device))
                 continue
             }
             let (metadata, device): ([UInt8], LayerDevice?) = try await archive(layer)
-            headers[layer.archive] = metadata
-            if let device { devices.append((layer.archive, device.index.rawSize, device)) }
+            headers[layer.diffID] = metadata
+            if let device { devices.append((layer.diffID, device.index.rawSize, device)) }
         }
-        let (order, sizes): ([Digest], [UInt64]) = (devices.map(\.archive), devices.map(\.size))
+        let (order, sizes): ([Digest], [UInt64]) = (devices.map(\.diffID), devices.map(\.size))
         let tree: BootstrapTree = try await downloads.work.run { [headers] in
             try ImageBuildError.wrapping(.invalidImage, "\(location): the files cannot be merged") {
                 let tree: FileTree = try LayerTree(model, headers: headers, devices: order).fileTree()
@@ -44,7 +44,7 @@ struct ModelOpener: Sendable {
         return ImageFiles(location.description, digest, tree, blobs: devices.map(\.device), work: downloads.work)
     }
 
-    private func source(of layer: OrdinaryImage.Layer) -> FileDownload.Source {
+    private func source(of layer: OCIImage.Layer) -> FileDownload.Source {
         { range, bypassingCaches in
             if let inline = layer.inline { return inline }
             return try await reader.part(layer.descriptor, range, bypassingCaches: bypassingCaches)
@@ -52,25 +52,26 @@ struct ModelOpener: Sendable {
     }
 
     /// A part of a layer's lazy index; nil unless a trusted indexer has signed it.
-    private func part(_ kind: LazyIndex.Kind, of layer: OrdinaryImage.Layer) async throws -> [UInt8]? {
-        guard let index, let parts = index.index.layers[layer.archive], let part = parts[kind],
-            let voucher = try await parts.voucher(for: layer.archive, read: index.read),
-            authorities.signer(of: voucher) != nil
+    private func part(_ kind: LazyIndex.Kind, of layer: OCIImage.Layer) async throws -> [UInt8]? {
+        guard let index, let parts = index.index.layers[layer.diffID], let part = parts[kind],
+            let attestation = try await parts.attestation(for: layer.diffID, read: index.read),
+            authorities.signer(of: attestation) != nil
         else { return nil }
         return try await index.read(part, kind.limit)
     }
 
-    private func chunkIndex(of layer: OrdinaryImage.Layer) async throws -> ChunkIndex? {
+    private func chunkIndex(of layer: OCIImage.Layer) async throws -> ChunkIndex? {
         try await part(.chunks, of: layer).map { try ChunkIndex(caibx: $0) }
     }
 
     /// The tar metadata of a layer, and its device if it has data.
-    private func archive(_ layer: OrdinaryImage.Layer) async throws -> ([UInt8], LayerDevice?) {
+    private func archive(_ layer: OCIImage.Layer) async throws -> ([UInt8], LayerDevice?) {
         let work: WorkQueue = downloads.work
         if let headers = try await part(.headers, of: layer) {
             guard let chunks = try await chunkIndex(of: layer) else { return (headers, nil) }
             let device: LayerDevice = LayerDevice(
-                layer: layer, index: chunks, headers: headers, places: { try await part(.places, of: layer) ?? [] },
+                layer: layer, index: chunks, headers: headers,
+                checkpoints: { try await part(.checkpoints, of: layer) ?? [] },
                 source: source(of: layer), work: work)
             return (headers, device)
         }
@@ -87,7 +88,8 @@ struct ModelOpener: Sendable {
         }
         guard let chunks = parts.chunks else { return (parts.headers, nil) }
         let device: LayerDevice = LayerDevice(
-            layer: layer, index: try ChunkIndex(caibx: chunks), headers: parts.headers, places: { parts.places ?? [] },
+            layer: layer, index: try ChunkIndex(caibx: chunks), headers: parts.headers,
+            checkpoints: { parts.checkpoints ?? [] },
             source: downloads.source(copy), work: work)
         return (parts.headers, device)
     }

@@ -192,8 +192,8 @@ private struct IndexCarrier {
     /// signed them.
     private func check(_ index: LazyIndex, of manifest: Manifest, _ bytes: [UInt8], in image: Reference) async throws {
         let config = try await client.blob(manifest.config, of: image, limit: OCILimits.maxConfigSize)
-        let ordinary: OrdinaryImage = try OrdinaryImage(manifest: manifest, bytes: bytes, config: config)
-        let wanted = ordinary.layers.map(\.archive)
+        let oci: OCIImage = try OCIImage(manifest: manifest, bytes: bytes, config: config)
+        let wanted = oci.layers.map(\.diffID)
         let reader: IndexPartReader = IndexPartReader(index) { try await layout.content($0, limit: $1) }
         let signed: Set<Digest>
         do {
@@ -202,16 +202,16 @@ private struct IndexCarrier {
                 _ = try await reader.read(part, limit: Limits.maxBootstrapSize)
             }
         } catch { throw damaged("\(error)") }
-        if let archive = wanted.first(where: { !signed.contains($0) }) {
-            throw damaged("layer \(archive) has no metadata signed by an indexer")
+        if let diffID = wanted.first(where: { !signed.contains($0) }) {
+            throw damaged("layer \(diffID) has no metadata signed by an indexer")
         }
         // Earlier releases made indexes without this check.
-        let check: MountCheck = MountCheck(ordinary)
+        let check: MountCheck = MountCheck(oci)
         var seen: Set<Digest> = []
-        for archive in wanted where seen.insert(archive).inserted {
-            guard let parts = index.layers[archive] else { continue }
+        for diffID in wanted where seen.insert(diffID).inserted {
+            guard let parts = index.layers[diffID] else { continue }
             let headers: [UInt8] = try await reader.read(parts.headers, limit: Limits.maxBootstrapSize)
-            try check.add(archive, headers: headers, hasData: parts.chunks != nil)
+            try check.add(diffID, headers: headers, hasData: parts.chunks != nil)
         }
         try check.finish()
     }

@@ -43,7 +43,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
         let wanted = try platform.map { try Platform($0) }
         let client = try registry.client(common.connection, for: reference)
         var summary = try await ImageInspector(registry: client).inspect(location, platform: wanted)
-        if summary.isOrdinary {
+        if summary.isOCI {
             let finder = IndexFinder(client: client, repository: try common.settings().indexer.repository)
             if let found = try await finder.index(
                 of: summary.model?.publishedDigest ?? summary.manifestDigest, at: location, trusting: try? authorities()
@@ -79,7 +79,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
                 ]
             }
             return [
-                Table.pairs(head + summary(ofOrdinary: image) + settings),
+                Table.pairs(head + summary(ofOCI: image) + settings),
                 Table.render(header: ["LAYER", "DIGEST", "SIZE", "LAZY INDEX"], rows: layers, right: [2, 3]),
             ].joined(separator: "\n\n")
         }
@@ -119,11 +119,11 @@ struct ImageInspectCommand: AsyncParsableCommand {
         let archives: [[String]] = image.layers.filter { !digests.contains($0.digest) }.map {
             ["(tar layer)", $0.digest.short, Table.bytes($0.size)]
         }
-        return Table.pairs(head + summary(ofOrdinary: image)) + "\n\n"
+        return Table.pairs(head + summary(ofOCI: image)) + "\n\n"
             + Table.render(header: ["FILE", "DIGEST", "SIZE"], rows: files + archives, right: [2])
     }
 
-    private func summary(ofOrdinary image: ImageInspection) -> [(String, String)] {
+    private func summary(ofOCI image: ImageInspection) -> [(String, String)] {
         let form: String = image.model == nil ? " in \(image.layers.count) layers of an OCI image" : ""
         let data = [("data", Table.bytes(image.storedSize) + form)]
         // Only the cluster's indexer has indexes of Hub models, and only nodes can ask it.

@@ -10,8 +10,8 @@ extension ImageInspection {
         let check = try await IndexCheck(of: found.index, authorities: authorities ?? [], read: found.read)
         guard let artifact = found.index.artifact else { return }
         for number in layers.indices {
-            guard let archive = layers[number].archiveDigest, check.layers.contains(archive) else { continue }
-            layers[number].indexSize = found.index.layers[archive]?.size
+            guard let diffID = layers[number].archiveDigest, check.layers.contains(diffID) else { continue }
+            layers[number].indexSize = found.index.layers[diffID]?.size
         }
         lazyIndex = LazyIndex(
             artifactDigest: artifact.digest, created: artifact.annotations[RegistryClient.createdAnnotation],

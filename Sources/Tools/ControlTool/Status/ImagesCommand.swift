@@ -139,7 +139,7 @@ enum ImagesText {
     private static func state(of image: ImageSummary) -> String {
         if image.tainted { return "TAINTED" }
         if image.quarantined { return "QUARANTINED" }
-        let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.graduated)
+        let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.fullyCached)
         return (image.mounted ? "mounted" : "cached") + (complete ? ", complete" : "")
             + (image.pinned ? ", pinned" : "")
     }

@@ -14,7 +14,7 @@ struct TraceFiles {
     /// The setting `indexer.repository`; empty without one.
     let repository: String
 
-    /// The blobs that a trace of an image must name; nil for an ordinary image, whose manifest does not know its chunks.
+    /// The blobs that a trace of an image must name; nil for an OCI image, whose manifest does not know its chunks.
     static func blobs(of manifest: Manifest, _ bytes: [UInt8]) throws -> [AccessTrace.Blob]? {
         guard manifest.layers.first?.mediaType == MediaTypes.bootstrap else { return nil }
         return try ChunkdImage(manifest: manifest, bytes: bytes).traceBlobs()
@@ -29,18 +29,18 @@ struct TraceFiles {
         let (bootstrap, indexes) =
             manifest.layers.first?.mediaType == MediaTypes.bootstrap
             ? try await parts(of: try ChunkdImage(manifest: manifest, bytes: found.bytes), reference)
-            : try await parts(ofOrdinary: manifest, found.descriptor.digest, trace, reference)
-        let places = try trace.runs.map { run throws(ToolError) in
+            : try await parts(ofOCI: manifest, found.descriptor.digest, trace, reference)
+        let locations = try trace.runs.map { run throws(ToolError) in
             guard let index = indexes[trace.blobs[run.blob].digest], run.chunks.upperBound <= index.count else {
                 throw ToolError("invalid_document", "the image has no chunks \(run.chunks) of blob \(run.blob)")
             }
-            return DataOwner.Place(
+            return DataOwner.Location(
                 device: run.blob + 1,
                 range: index[run.chunks.lowerBound].range.lowerBound..<index[run.chunks.upperBound - 1].range.upperBound
             )
         }
         return try bootstrap.withUnsafeBytes {
-            try DataOwner.find($0, places: places, maxInodes: Self.maxInodes)
+            try DataOwner.find($0, locations: locations, maxInodes: Self.maxInodes)
         }
     }
 
@@ -61,10 +61,10 @@ struct TraceFiles {
     }
 
     private func parts(
-        ofOrdinary manifest: Manifest, _ digest: Digest, _ trace: AccessTrace, _ reference: Reference
+        ofOCI manifest: Manifest, _ digest: Digest, _ trace: AccessTrace, _ reference: Reference
     ) async throws -> (bootstrap: [UInt8], indexes: [Digest: ChunkIndex]) {
         let config = try await client.blob(manifest.config, of: reference, limit: OCILimits.maxConfigSize)
-        let image = try OrdinaryImage(manifest: manifest, config: config)
+        let image = try OCIImage(manifest: manifest, config: config)
         let finder = IndexFinder(client: client, repository: repository)
         guard let found = try await finder.index(of: digest, at: .registry(reference)),
             let bootstrap = try await found.index.bootstrap(

@@ -62,7 +62,7 @@ struct FanotifyEngine: Engine {
         let files: GuardedFiles = try GuardedFiles(blobs, in: directory)
         defer { withExtendedLifetime(files) {} }
         // Direct reads are safe only for synced data (docs/internals/kernel.md, law 28).
-        let isDirect: Bool = image.blobs.allSatisfy(\.isGraduated)
+        let isDirect: Bool = image.blobs.allSatisfy(\.isFullyCached)
         do throws(ErofsMounter.LoopFailure) { try erofs.mount(image, loopsOn: files.paths, isDirect: isDirect) } catch {
             throw error.cause
         }

@@ -107,7 +107,7 @@ extension FuseBased {
 
     /// Gives loop devices the files of this process, in place of those that went with an earlier one.
     func renew(_ blob: Blob) throws(SystemError) {
-        try move(blob, from: ["/" + blob.deviceName], toItself: blob.isGraduated)
+        try move(blob, from: ["/" + blob.deviceName], toItself: blob.isFullyCached)
     }
 
     /// Gives the loop devices on the files `old` the blob's own file, or its device file.
@@ -134,7 +134,7 @@ extension FuseBased {
     func mountOnLoopDevices(
         _ image: StoredImage, fallback: (ErofsMounter.LoopFailure) throws(SystemError) -> Void
     ) throws(SystemError) {
-        let paths: [String] = image.blobs.map { $0.isGraduated ? $0.path : server.files.path($0.deviceName) }
+        let paths: [String] = image.blobs.map { $0.isFullyCached ? $0.path : server.files.path($0.deviceName) }
         let isComplete: Bool = paths == image.blobs.map(\.path)
         if !isComplete { noteLoopDevices(on: image.blobs) }
         do throws(ErofsMounter.LoopFailure) { try server.erofs.mount(image, loopsOn: paths) } catch {

@@ -16,7 +16,7 @@ struct FuseEngine: FuseBased {
     func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
         guard KernelTest.hasErofs() else { return try mountTree(image, bootstrap) }
         guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, bootstrap) }
-        if !image.blobs.allSatisfy(\.isGraduated) {
+        if !image.blobs.allSatisfy(\.isFullyCached) {
             do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
         }
         try mountOnLoopDevices(image) { failure throws(SystemError) in

@@ -56,19 +56,19 @@ package struct ChunkRequest: Sendable, Equatable {
 }
 
 /// A request for a whole file: a part that a mount needs before its first chunk (bootstrap, chunk index or seek table
-/// of an image), or a blob of an ordinary image. Value type.
+/// of an image), or a blob of an OCI image. Value type.
 package struct PartRequest: Sendable, Equatable {
     /// The name of the part between asker and holder, made like the name of a chunk.
     package var part: WireID
-    /// Its number among the image's parts, or among the ordinary image's blobs. Nodes of an earlier release send none:
+    /// Its number among the image's parts, or among the OCI image's blobs. Nodes of an earlier release send none:
     /// they name parts of public images by their digests alone.
     package var at: Int?
-    /// The image's first blob, or the ordinary image. The nodes that are registered for it have the parts, or soon
+    /// The image's first blob, or the OCI image. The nodes that are registered for it have the parts, or soon
     /// will.
     package var blob: WireID
     /// Time that the answer may wait for a part that is not there yet.
     package var wait: Duration
-    /// Whether the asked node should fetch a blob of an ordinary image, since the rendezvous names it.
+    /// Whether the asked node should fetch a blob of an OCI image, since the rendezvous names it.
     package var fetch: Bool
     /// The urgency. A mount waits for the parts of its image. Whole blobs are many and long, and readers of chunks come
     /// first.

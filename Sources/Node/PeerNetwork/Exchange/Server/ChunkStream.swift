@@ -64,14 +64,14 @@ final class ChunkStream: PeerBodySource {
     // has returned `.wait`.
 
     func next(_ allocator: ByteBufferAllocator, ready: @escaping @Sendable () -> Void) -> PeerBodyStep {
-        let (phase, next) = state.withLock { state -> (Phase, Place?) in (state.phase, current(state)) }
-        guard let place = next else { return .failed }
+        let (phase, next) = state.withLock { state -> (Phase, Location?) in (state.phase, current(state)) }
+        guard let location = next else { return .failed }
         switch phase {
         case .idle:
             state.withLock { $0.phase = .asking }
-            let mayGo = gate.ask(id, bytes: min(place.count, Self.sliceBytes)) { self.granted(ready) }
-            return mayGo ? read(place, allocator, ready) : .wait
-        case .granted: return read(place, allocator, ready)
+            let mayGo = gate.ask(id, bytes: min(location.count, Self.sliceBytes)) { self.granted(ready) }
+            return mayGo ? read(location, allocator, ready) : .wait
+        case .granted: return read(location, allocator, ready)
         case .read(let buffer): return take(buffer)
         case .failed, .closed: return .failed
         case .asking, .reading: return .wait
@@ -92,17 +92,17 @@ final class ChunkStream: PeerBodySource {
         onClose(outcome, bytes)
     }
 
-    private struct Place {
+    private struct Location {
         let file: File
         let offset: UInt64
         let count: Int
     }
 
-    private func current(_ state: State) -> Place? {
+    private func current(_ state: State) -> Location? {
         guard parts.indices.contains(state.part) else { return nil }
         let part = parts[state.part]
         let left = UInt64(part.range.count) - state.done
-        return Place(
+        return Location(
             file: part.file, offset: part.range.lowerBound + state.done,
             count: Int(min(left, UInt64(Self.readBytes))))
     }
@@ -117,18 +117,18 @@ final class ChunkStream: PeerBodySource {
     }
 
     private func read(
-        _ place: Place, _ allocator: ByteBufferAllocator, _ ready: @escaping @Sendable () -> Void
+        _ location: Location, _ allocator: ByteBufferAllocator, _ ready: @escaping @Sendable () -> Void
     ) -> PeerBodyStep {
         if let rest = state.withLock({ $0.rest }) { return take(rest) }
-        var buffer = allocator.buffer(capacity: place.count)
-        switch Self.read(place, into: &buffer, clinux_pread_nowait) {
+        var buffer = allocator.buffer(capacity: location.count)
+        switch Self.read(location, into: &buffer, clinux_pread_nowait) {
         case 0: return take(buffer)
         case EAGAIN, EOPNOTSUPP, EINTR:
             state.withLock { $0.phase = .reading }
             let empty = buffer
             disk.post {
                 var buffer = empty
-                let code = Self.read(place, into: &buffer, pread)
+                let code = Self.read(location, into: &buffer, pread)
                 self.finished(code == 0 ? .read(buffer) : .failed(code), ready)
             }
             return .wait
@@ -141,14 +141,14 @@ final class ChunkStream: PeerBodySource {
     /// Reads as much as one call gives. Returns 0 or an errno. The end of the file is an error: the chunk should be
     /// there.
     private static func read(
-        _ place: Place, into buffer: inout ByteBuffer,
+        _ location: Location, into buffer: inout ByteBuffer,
         _ call: (Int32, UnsafeMutableRawPointer?, Int, off_t) -> Int
     ) -> Int32 {
         var code: Int32 = 0
-        buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: place.count) { memory in
+        buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: location.count) { memory in
             var count: Int
             repeat {
-                count = call(place.file.descriptor, memory.baseAddress, place.count, off_t(place.offset))
+                count = call(location.file.descriptor, memory.baseAddress, location.count, off_t(location.offset))
             } while count < 0 && errno == EINTR
             if count <= 0 { code = count < 0 ? errno : ENODATA }
             return max(0, count)

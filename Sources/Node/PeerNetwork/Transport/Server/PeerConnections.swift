@@ -34,13 +34,13 @@ final class PeerConnections: Sendable {
     private let observer: PeerTransportObserver
     private let state: Mutex<State>
     private let start = ContinuousClock.now
-    private let places: ServerConnections
+    private let slots: ServerConnections
 
     init(limits: PeerServerLimits, store: IdentityStore, observer: @escaping PeerTransportObserver) {
         self.store = store
         self.observer = observer
         state = Mutex(State(admission: Admission(limits)))
-        places = ServerConnections(limit: limits.connections) { loss in
+        slots = ServerConnections(limit: limits.connections) { loss in
             if loss == .displaced { observer(.displaced) }
         }
     }
@@ -53,10 +53,10 @@ final class PeerConnections: Sendable {
     func setMembers(_ addresses: Set<String>) { state.withLock { $0.addresses = addresses } }
 
     /// Notes whether the connection waits for its client, so that it may be closed for a newcomer.
-    func note(_ channel: any Channel, isWaiting: Bool) { places.note(channel, isWaiting: isWaiting) }
+    func note(_ channel: any Channel, isWaiting: Bool) { slots.note(channel, isWaiting: isWaiting) }
 
     /// Closes up to `count` connections that wait for their clients; returns how many.
-    func shed(_ count: Int) -> Int { places.shed(count) }
+    func shed(_ count: Int) -> Int { slots.shed(count) }
 
     /// Accepts a connection for its handshake, or throws the reason why not.
     func accept(_ channel: any Channel, _ address: String) throws(IdentityError) -> PeerIdentity {
@@ -71,7 +71,7 @@ final class PeerConnections: Sendable {
                 ? .draining
                 : state.admission.beginHandshake(address, isMember: state.addresses.contains(address), now: now)
         }
-        if reason == nil, !places.admit(channel) {
+        if reason == nil, !slots.admit(channel) {
             endHandshake(address)
             reason = .tooManyConnections
         }

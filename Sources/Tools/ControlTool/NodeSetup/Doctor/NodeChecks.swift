@@ -138,7 +138,7 @@ package enum NodeChecks {
         let problem: String
         do throws(SystemError) {
             let pem = try File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxAuthorityBytes)
-            guard let found = VoucherAuthorities(pem: pem).problem else { return nil }
+            guard let found = AttestationAuthorities(pem: pem).problem else { return nil }
             problem = found
         } catch {
             if error.errno == ENOENT { return nil }

@@ -58,7 +58,7 @@ extension EndToEnd {
             try #require((20...24).contains(copy / Double(1 << 20)))
             try cluster.script("indexer", ["start", "cluster"])
 
-            let mounts: [ProcessFixture] = try (1...3).map { try cluster.tryToMount($0, image.ordinary) }
+            let mounts: [ProcessFixture] = try (1...3).map { try cluster.tryToMount($0, image.oci) }
             for mount in mounts { try #require(mount.wait(atMost: .seconds(60)) == 0, "\(mount.log)") }
             try waitForIndexes(1, cluster)
             let name = "\(Cluster.registry)/\(image.repository)@sha256:"
@@ -67,7 +67,7 @@ extension EndToEnd {
             #expect(first <= 1.1)
             #expect(try uploadedBytes(cluster) <= copy)
 
-            #expect(try mountsLazily(image.ordinary, on: 4, cluster))
+            #expect(try mountsLazily(image.oci, on: 4, cluster))
             try expectFiles(of: image, on: 4, cluster)
             let later: Double = registryBytes(cluster, image) / copy - 1 - first
             #expect(later <= 0.02)
@@ -88,17 +88,17 @@ extension EndToEnd {
             try remove(image.base, cluster)
             #expect(try mountsLazily(image.base, on: 1, cluster))
             try cluster.exec(1, "umount", cluster.path(1, "mnt"))
-            try cluster.mount(1, image.ordinary)
+            try cluster.mount(1, image.oci)
             try waitForIndexes(2, cluster)
             #expect(try uploadedBytes(cluster) <= copy)
-            try remove(image.ordinary, cluster)
+            try remove(image.oci, cluster)
             try cluster.exec(1, "image", "rm", image.base)
 
             try cluster.script("indexer", ["stop"])
             try cluster.script("indexer", ["start", "cluster"])
-            #expect(try mountsLazily(image.ordinary, on: 1, cluster))
+            #expect(try mountsLazily(image.oci, on: 1, cluster))
             try expectFiles(of: image, on: 1, cluster)
-            try remove(image.ordinary, cluster)
+            try remove(image.oci, cluster)
 
             // The base layers stay on the node without their compressed form, and this node keeps their attestations.
             try cluster.exec(1, "prefetch", image.base)
@@ -107,17 +107,17 @@ extension EndToEnd {
             try cluster.script("indexer", ["start", "cluster"])
             try cluster.scenario("restart", "1")
             let before: Double = registryBytes(cluster, image)
-            try cluster.mount(1, image.ordinary)
+            try cluster.mount(1, image.oci)
             #expect(try Wait.until(.seconds(40)) { try uploadedBytes(cluster) > 0 })
             #expect(registryBytes(cluster, image) - before < 0.1 * copy, "base layers were downloaded for the indexer")
 
             // Once no node has them, the next full pull restores their indexes.
-            try remove(image.ordinary, cluster)
+            try remove(image.oci, cluster)
             try cluster.exec(1, "image", "rm", image.base)
-            try cluster.mount(1, image.ordinary)
+            try cluster.mount(1, image.oci)
             try waitForIndexes(1, cluster)
-            try remove(image.ordinary, cluster)
-            #expect(try mountsLazily(image.ordinary, on: 1, cluster))
+            try remove(image.oci, cluster)
+            #expect(try mountsLazily(image.oci, on: 1, cluster))
         }
     }
 }

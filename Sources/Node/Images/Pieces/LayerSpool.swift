@@ -8,7 +8,7 @@ import Synchronization
 
 /// Keeps a compressed layer, or all of one image, in a file, for peers and the indexer: docs/internals/formats/lazy.md, "Full
 /// pulls among peers". Thread-safe.
-final class SharedPull: PieceStore, PartProvider {
+final class LayerSpool: PieceStore, PartProvider {
     private struct State {
         var residency: PartResidency
         /// Layers that this node needs. It fetches no others for peers.
@@ -108,14 +108,14 @@ final class SharedPull: PieceStore, PartProvider {
         if let number = pieces.number(number, of: blob) { state.withLock { $0.residency.note(number, isHere: isHere) } }
     }
 
-    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Place? {
+    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
         guard !isLost, let piece = pieces.number(number, of: blob).map({ pieces.all[$0] }) else { return nil }
         do {
             try await source.work.run { [file] in
                 try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
             }
             reservation.release(UInt64(piece.range.count))
-            return PieceTable.Place(file: file, offset: piece.offset)
+            return PieceTable.Location(file: file, offset: piece.offset)
         } catch {
             // The pull goes on without the file, and needs its space. At worst, that is free once the pull has ended.
             let wasLost: Bool = state.withLock { exchange(&$0.isLost, with: true) }
@@ -132,11 +132,11 @@ final class SharedPull: PieceStore, PartProvider {
     var residency: PartResidency { state.withLock { $0.isLost ? PartResidency(.gone) : $0.residency } }
 
     /// `number` counts the pieces of the whole image.
-    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+    func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         let piece: LayerPieces.Piece = pieces.all[number]
         guard let table = tables[piece.layer] else { return .absent }
         let isWanted: Bool = state.withLock { $0.wanted.contains(piece.layer) }
-        let answer: WholeAnswer = await PieceDownload(table: table, store: self, source: source)
+        let answer: PartAnswer = await PieceDownload(table: table, store: self, source: source)
             .answer(piece.number, mayFetch: mayFetch, wait: wait, relays: isWanted ? relays : nil)
         if case .here = answer { touch() }
         return answer

@@ -1,9 +1,9 @@
 import ChunkModel
 
-/// The places where a compressed layer can be entered (docs/internals/formats/lazy.md, "Checkpoints"). Value type.
-package struct LayerPlaces: Equatable, Sendable {
+/// The checkpoints where a compressed layer can be entered (docs/internals/formats/lazy.md, "Checkpoints"). Value type.
+package struct GzipCheckpoints: Equatable, Sendable {
     package static let mediaType = "application/vnd.chunkd.layer.places.v1"
-    /// Least number of bytes of an archive between two places of a layer that a node has as a whole. It reads that again
+    /// Least number of bytes of an archive between two checkpoints of a layer that a node has as a whole. It reads that again
     /// only after it has lost some of it.
     package static let wideSpacing: UInt64 = 1 << 20
     /// Bytes of file data between two stops.
@@ -15,7 +15,7 @@ package struct LayerPlaces: Equatable, Sendable {
     /// that it takes. Above 2 GiB they lie further apart instead.
     private static let (maxSizedWindows, maxSizedMarks): (UInt64, UInt64) = (24 << 20, 1 << 18)
     private static let maxWideWindows: UInt64 = 8 << 20
-    /// Limit of bytes of the file: a place has up to 33 KiB.
+    /// Limit of bytes of the file: a checkpoint has up to 33 KiB.
     package static let maxBytes = 1 << 30
     /// Limit of offsets in an archive and in a layer.
     private static let maxOffset: UInt64 = 1 << 48
@@ -24,19 +24,19 @@ package struct LayerPlaces: Equatable, Sendable {
     /// Limit of bytes of one window, with the header of a block.
     package static let maxWindow = 33 << 10
 
-    package struct Place: Equatable, Sendable {
-        /// The first chunk that is reached from here. The others follow, up to the next place's.
+    package struct Checkpoint: Equatable, Sendable {
+        /// The first chunk that is reached from here. The others follow, up to the next checkpoint's.
         package var chunk: Int
         /// Offset in the archive.
         package var archive: UInt64
         /// Offset in the compressed layer, and the number of upper bits of the byte before it that are needed too.
         package var stored: UInt64
         package var bits: UInt8
-        /// Number of bits of the header of the block that the place is in; 0 between two blocks.
+        /// Number of bits of the header of the block that the checkpoint is in; 0 between two blocks.
         package var headerBits: Int
-        /// Offset in the compressed layer at which all chunks of this place are complete.
+        /// Offset in the compressed layer at which all chunks of this checkpoint are complete.
         package var end: UInt64
-        /// The place in the file of what a decompressor needs: that header, and the archive's bytes before; compressed with
+        /// The location in the file of what a decompressor needs: that header, and the archive's bytes before; compressed with
         /// zstd.
         package var window: Range<Int>
 
@@ -44,7 +44,7 @@ package struct LayerPlaces: Equatable, Sendable {
     }
 
     /// An offset in the compressed layer at which all chunks up to one are complete: a reader need not go on to the next
-    /// place.
+    /// checkpoint.
     package struct Stop: Equatable, Sendable {
         /// The chunk after the last complete one.
         package var chunk: Int
@@ -52,18 +52,18 @@ package struct LayerPlaces: Equatable, Sendable {
     }
 
     /// In ascending order. The first has chunk 0.
-    package let places: [Place]
+    package let checkpoints: [Checkpoint]
     /// In ascending order.
     package let stops: [Stop]
 
-    /// The place from which a chunk is reached.
-    package func place(of chunk: Int) -> Place {
-        var (low, high) = (0, places.count - 1)
+    /// The checkpoint from which a chunk is reached.
+    package func checkpoint(of chunk: Int) -> Checkpoint {
+        var (low, high) = (0, checkpoints.count - 1)
         while low < high {
             let middle = (low + high + 1) / 2
-            if places[middle].chunk <= chunk { low = middle } else { high = middle - 1 }
+            if checkpoints[middle].chunk <= chunk { low = middle } else { high = middle - 1 }
         }
-        return places[low]
+        return checkpoints[low]
     }
 
     /// The stops within some chunks, without their end.
@@ -79,7 +79,7 @@ package struct LayerPlaces: Equatable, Sendable {
     // MARK: - Coding
 
     private static let magic = Array("CHKDPLC2".utf8)
-    private static let placeSize = 40
+    private static let checkpointSize = 40
     private static let stopSize = 12
     /// Bytes at the beginning of the file that say how long its table is.
     package static let headSize = 16
@@ -88,10 +88,10 @@ package struct LayerPlaces: Equatable, Sendable {
     package static func tableSize(_ head: [UInt8]) -> Int? {
         var reader = ByteReader(head)
         guard let magic = reader.take(8), magic.elementsEqual(Self.magic), let count = reader.integer(UInt32.self),
-            count > 0, count <= UInt32(maxBytes / placeSize), let stops = reader.integer(UInt32.self),
+            count > 0, count <= UInt32(maxBytes / checkpointSize), let stops = reader.integer(UInt32.self),
             stops <= UInt32(maxBytes / stopSize)
         else { return nil }
-        return headSize + Int(count) * placeSize + Int(stops) * stopSize
+        return headSize + Int(count) * checkpointSize + Int(stops) * stopSize
     }
 
     /// Reads the head and the table. Nil for anything else. Never traps.
@@ -100,7 +100,7 @@ package struct LayerPlaces: Equatable, Sendable {
         var reader = ByteReader(table)
         _ = reader.take(Self.magic.count)
         guard let count = reader.integer(UInt32.self), let stopCount = reader.integer(UInt32.self) else { return nil }
-        var places: [Place] = []
+        var checkpoints: [Checkpoint] = []
         var offset = size
         for _ in 0..<count {
             guard let chunk = reader.integer(UInt32.self), let archive = reader.integer(UInt64.self),
@@ -110,18 +110,19 @@ package struct LayerPlaces: Equatable, Sendable {
                 let window = reader.integer(UInt64.self), window <= UInt64(Self.maxStoredWindow), stored < end,
                 max(archive, end) <= Self.maxOffset
             else { return nil }
-            let place = Place(
+            let checkpoint = Checkpoint(
                 chunk: Int(chunk), archive: archive, stored: stored, bits: bits,
                 headerBits: Int(headerBits), end: end, window: offset..<offset + Int(window))
-            if let last = places.last {
-                guard last.chunk < place.chunk, last.archive < archive, last.stored < stored, last.end <= end else {
+            if let last = checkpoints.last {
+                guard last.chunk < checkpoint.chunk, last.archive < archive, last.stored < stored, last.end <= end
+                else {
                     return nil
                 }
             } else if chunk != 0 {
                 return nil
             }
             offset += Int(window)
-            places.append(place)
+            checkpoints.append(checkpoint)
         }
         var stops: [Stop] = []
         for _ in 0..<stopCount {
@@ -130,13 +131,13 @@ package struct LayerPlaces: Equatable, Sendable {
             else { return nil }
             stops.append(Stop(chunk: Int(chunk), stored: stored))
         }
-        self.places = places
+        self.checkpoints = checkpoints
         self.stops = stops
     }
 
     // MARK: - Making
 
-    /// The notes of a decompressor, from which the places are made.
+    /// The notes of a decompressor, from which the checkpoints are made.
     package struct Notes: Sendable {
         package struct Point: Sendable {
             let archive: UInt64
@@ -175,7 +176,8 @@ package struct LayerPlaces: Equatable, Sendable {
         package init(size: UInt64? = nil, isWide: Bool = false) {
             guard let size else { return }
             step = max(step, size / maxSizedMarks)
-            bytesPerWindowByte = max(LayerPlaces.bytesPerWindowByte, size / (isWide ? maxWideWindows : maxSizedWindows))
+            bytesPerWindowByte = max(
+                GzipCheckpoints.bytesPerWindowByte, size / (isWide ? maxWideWindows : maxSizedWindows))
         }
 
         package mutating func add(_ point: Point) {
@@ -199,14 +201,14 @@ package struct LayerPlaces: Equatable, Sendable {
 
     /// The file for a layer; nil for a layer without chunks.
     /// - Parameters:
-    ///   - chunks: the places of the layer's chunks in the archive.
+    ///   - chunks: the locations of the layer's chunks in the archive.
     ///   - files: the chunks of each file that has several, in order.
     ///   - size: bytes of the compressed layer.
     package static func file(
         _ notes: Notes, chunks: [Range<UInt64>], files: [Range<Int>], size: UInt64
     ) -> [UInt8]? {
         let chosen = chosen(notes.points, chunks)
-        var table = ByteWriter(capacity: headSize + chosen.count * placeSize)
+        var table = ByteWriter(capacity: headSize + chosen.count * checkpointSize)
         var mark = 0
         for (number, (point, first)) in chosen.enumerated() {
             let last = (number + 1 < chosen.count ? chosen[number + 1].chunk : chunks.count) - 1
@@ -259,13 +261,13 @@ package struct LayerPlaces: Equatable, Sendable {
     private static func stops(_ notes: Notes, _ chunks: [Range<UInt64>], _ files: [Range<Int>]) -> [Stop] {
         var stops: [Stop] = []
         var (mark, file, last) = (0, 0, UInt64(0))
-        for (chunk, place) in chunks.enumerated() where place.upperBound >= last + stopSpacing {
+        for (chunk, checkpoint) in chunks.enumerated() where checkpoint.upperBound >= last + stopSpacing {
             while file < files.count, files[file].upperBound <= chunk + 1 { file += 1 }
             if file < files.count, files[file].count > 2, files[file].lowerBound <= chunk { continue }
-            while mark < notes.marks.count, notes.marks[mark].archive < place.upperBound { mark += 1 }
+            while mark < notes.marks.count, notes.marks[mark].archive < checkpoint.upperBound { mark += 1 }
             guard mark < notes.marks.count else { break }
             stops.append(Stop(chunk: chunk + 1, stored: notes.marks[mark].stored))
-            last = place.upperBound
+            last = checkpoint.upperBound
         }
         return stops
     }

@@ -11,7 +11,7 @@ import Synchronization
 
 /// Serves peers the compressed layers that containerd has kept of the images that it pulled itself:
 /// docs/internals/formats/lazy.md, "Layers that containerd kept". Thread-safe.
-package final class KeptLayers: Sendable {
+package final class ContainerdBlobs: Sendable {
     private struct State {
         /// The list that `layers` was made from.
         var list: FileStamp?
@@ -93,15 +93,15 @@ package final class KeptLayers: Sendable {
     }
 
     /// The repositories that list each layer.
-    private func listed(in bytes: [UInt8]) -> [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])] {
-        var found: [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])] = [:]
+    private func listed(in bytes: [UInt8]) -> [LayerPair: (layer: OCIImage.Layer, origins: [Reference])] {
+        var found: [LayerPair: (layer: OCIImage.Layer, origins: [Reference])] = [:]
         for line in String(decoding: bytes, as: UTF8.self).split(separator: "\n") {
             let words: [Substring] = line.split(separator: " ")
             guard words.count == 2, let origin = try? Reference(words[0]), let digest = Digest(String(words[1])),
                 let raw = document(digest, limit: Limits.maxManifestSize),
                 let manifest = try? OCIJSON.decode(Manifest.self, from: raw),
                 let config = document(manifest.config.digest, limit: OCILimits.maxConfigSize),
-                let image = try? OrdinaryImage(manifest: manifest, bytes: raw, config: config)
+                let image = try? OCIImage(manifest: manifest, bytes: raw, config: config)
             else { continue }
             for layer in image.layers where !layer.isFile {
                 found[layer.pair, default: (layer, [])].origins.append(origin)
@@ -117,7 +117,7 @@ package final class KeptLayers: Sendable {
         }
     }
 
-    private func announce(_ listed: [LayerPair: (layer: OrdinaryImage.Layer, origins: [Reference])]) {
+    private func announce(_ listed: [LayerPair: (layer: OCIImage.Layer, origins: [Reference])]) {
         var layers: [WireID: Descriptor] = [:]
         for (layer, origins) in listed.values where layers.count < Self.maxLayers {
             // Nothing shows which of several registries has served a layer, and which only lists it.
@@ -143,12 +143,12 @@ package final class KeptLayers: Sendable {
     private struct Provider: PartProvider {
         let parts: PartSet
         let layer: Descriptor
-        let store: KeptLayers
+        let store: ContainerdBlobs
 
         var owner: AnyObject { store }
         var residency: PartResidency { PartResidency(.stored) }
 
-        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> WholeAnswer {
+        func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
             guard let file = await store.work.run({ store.withBlob(layer.digest) { $0 } }) else { return .absent }
             return .here(file, from: LayerPieces.range(of: number, in: layer.size).lowerBound) { _ in }
         }

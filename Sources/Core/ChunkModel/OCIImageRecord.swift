@@ -1,14 +1,14 @@
-/// The record of an ordinary image on disk: the layers that it was made of, and the bootstrap that follows from them
+/// The record of an OCI image on disk: the layers that it was made of, and the bootstrap that follows from them
 /// (docs/internals/formats/store.md). chunkgate writes and reads it. The checksum finds damage.
-package struct OrdinaryParts: Equatable, Sendable {
+package struct OCIImageRecord: Equatable, Sendable {
     package struct Layer: Equatable, Sendable {
         /// SHA-256 of the uncompressed archive: the layer's diff ID.
-        package let archive: Digest
+        package let diffID: Digest
         /// The chunk index of its file data; nil for a layer without data.
         package let index: Digest?
 
-        package init(archive: Digest, index: Digest?) {
-            self.archive = archive
+        package init(diffID: Digest, index: Digest?) {
+            self.diffID = diffID
             self.index = index
         }
     }
@@ -28,12 +28,12 @@ package struct OrdinaryParts: Equatable, Sendable {
     /// The record of a built image whose blobs are named after layers.
     ///
     /// It has this form so that earlier releases find the blobs after a rollback. Its first layer is the manifest's own
-    /// digest, which no ordinary image can list. So they never take it for the layers that containerd asks for.
+    /// digest, which no OCI image can list. So they never take it for the layers that containerd asks for.
     package init(built manifest: Digest, _ digests: ManifestDigests) {
         self.init(
             manifest: manifest, config: digests.config, bootstrap: digests.bootstrap,
-            layers: [Layer(archive: manifest, index: nil)]
-                + digests.blobs.map { .init(archive: $0.blob, index: $0.index) })
+            layers: [Layer(diffID: manifest, index: nil)]
+                + digests.blobs.map { .init(diffID: $0.blob, index: $0.index) })
     }
 
     /// The record of one layer's file system. Its chain ID takes the place of the config.
@@ -42,12 +42,12 @@ package struct OrdinaryParts: Equatable, Sendable {
     /// a digest that no archive has, so they never take it for the layers that containerd asks for.
     package init(snapshot image: Digest, chain: Digest, bootstrap: Digest, layer: Layer) {
         self.init(
-            manifest: image, config: chain, bootstrap: bootstrap, layers: [Layer(archive: .zero, index: nil), layer])
+            manifest: image, config: chain, bootstrap: bootstrap, layers: [Layer(diffID: .zero, index: nil), layer])
     }
 
     /// The chain ID, if this is the record of one layer's file system.
-    package var snapshotChain: Digest? { layers.count == 2 && layers[0].archive == .zero ? config : nil }
-    package var isOfBuiltImage: Bool { layers.first?.archive == manifest }
+    package var snapshotChain: Digest? { layers.count == 2 && layers[0].diffID == .zero ? config : nil }
+    package var isOfBuiltImage: Bool { layers.first?.diffID == manifest }
     /// A model's record repeats the manifest's digest as its config, which no manifest can name.
     package var isOfModel: Bool { config == manifest }
 
@@ -57,7 +57,7 @@ package struct OrdinaryParts: Equatable, Sendable {
         var seen: Set<ResidencyMap.Key> = []
         for layer in layers {
             guard let index = layer.index else { continue }
-            let key = ResidencyMap.Key(blob: layer.archive, index: index)
+            let key = ResidencyMap.Key(blob: layer.diffID, index: index)
             if seen.insert(key).inserted { blobs.append(key) }
         }
         return blobs
@@ -71,7 +71,7 @@ package struct OrdinaryParts: Equatable, Sendable {
 
     package func encoded() -> [UInt8] {
         var text = "\(Self.head)\nmanifest \(manifest.hex)\nconfig \(config.hex)\nbootstrap \(bootstrap.hex)\n"
-        for layer in layers { text += "layer \(layer.archive.hex) \(layer.index?.hex ?? "-")\n" }
+        for layer in layers { text += "layer \(layer.diffID.hex) \(layer.index?.hex ?? "-")\n" }
         return Array((text + "crc \(CRC32C.checksum(text.utf8))\n").utf8)
     }
 
@@ -88,10 +88,10 @@ package struct OrdinaryParts: Equatable, Sendable {
         var layers: [Layer] = []
         for line in lines[4..<lines.count - 2] {
             let words = line.split(separator: " ")
-            guard words.count == 3, words[0] == "layer", let archive = Digest(hex: words[1]) else { return nil }
+            guard words.count == 3, words[0] == "layer", let diffID = Digest(hex: words[1]) else { return nil }
             let index = Digest(hex: words[2])
             guard index != nil || words[2] == "-" else { return nil }
-            layers.append(Layer(archive: archive, index: index))
+            layers.append(Layer(diffID: diffID, index: index))
         }
         self.init(manifest: manifest, config: config, bootstrap: bootstrap, layers: layers)
         guard encoded() == bytes else { return nil }

@@ -4,17 +4,17 @@ import OCISpec
 import Testing
 
 @Suite("Manifests and configs that containerd accepts describe an image")
-struct OrdinaryImageTests {
+struct OCIImageTests {
     private let digest: String = "sha256:" + String(repeating: "0", count: 64)
 
     /// Nil stands for JSON's null.
-    private func image(_ types: [String]?, diffIDs: Int?) throws -> OrdinaryImage {
+    private func image(_ types: [String]?, diffIDs: Int?) throws -> OCIImage {
         func list(_ items: [String]?) -> String { items.map { "[" + $0.joined(separator: ",") + "]" } ?? "null" }
         func descriptor(_ type: String) -> String { #"{"mediaType":"\#(type)","digest":"\#(digest)","size":1}"# }
         let manifest: String =
             #"{"schemaVersion":2,"config":\#(descriptor(MediaTypes.ociConfig)),"layers":\#(list(types?.map(descriptor)))}"#
         let archives: String = list(diffIDs.map { Array(repeating: "\"\(digest)\"", count: $0) })
-        return try OrdinaryImage(
+        return try OCIImage(
             manifest: try JSONDecoder().decode(Manifest.self, from: Data(manifest.utf8)),
             config: Array(#"{"rootfs":{"diff_ids": \#(archives)}}"#.utf8))
     }
@@ -23,7 +23,7 @@ struct OrdinaryImageTests {
         let docker: [String] = [
             "diff.tar", "diff.tar.gzip", "diff.tar.zstd", "foreign.diff.tar", "foreign.diff.tar.gzip",
         ]
-        let found: OrdinaryImage = try image(docker.map { "application/vnd.docker.image.rootfs." + $0 }, diffIDs: 5)
+        let found: OCIImage = try image(docker.map { "application/vnd.docker.image.rootfs." + $0 }, diffIDs: 5)
         #expect(found.layers.map(\.compression) == [.none, .gzip, .zstd, .none, .gzip])
         #expect(throws: OCISpecError.self) { try image([MediaTypes.ociLayerGzip + "+encrypted"], diffIDs: 1) }
     }

@@ -2,23 +2,23 @@ import ChunkModel
 
 /// An image that other tools built: its layers are archives (OCI image-spec `layer.md`), or a model's files. Value
 /// type.
-package struct OrdinaryImage: Equatable, Sendable {
+package struct OCIImage: Equatable, Sendable {
     package struct Layer: Hashable, Sendable {
         /// The layer as the registry has it.
         package let descriptor: Descriptor
         package let compression: MediaTypes.LayerCompression
         /// SHA-256 of the uncompressed archive: the layer's diff ID. For a file, its layer ID.
-        package let archive: Digest
+        package let diffID: Digest
         /// Whether the layer is the content of one file, not an archive.
         package let isFile: Bool
         /// The content of a file that the manifest itself holds.
         package let inline: [UInt8]?
 
         package init(
-            descriptor: Descriptor, compression: MediaTypes.LayerCompression, archive: Digest, isFile: Bool = false,
+            descriptor: Descriptor, compression: MediaTypes.LayerCompression, diffID: Digest, isFile: Bool = false,
             inline: [UInt8]? = nil
         ) {
-            (self.descriptor, self.compression, self.archive) = (descriptor, compression, archive)
+            (self.descriptor, self.compression, self.diffID) = (descriptor, compression, diffID)
             (self.isFile, self.inline) = (isFile, inline)
         }
 
@@ -49,11 +49,11 @@ package struct OrdinaryImage: Equatable, Sendable {
                 case .zstd: .zstd
                 }
             return Layer(
-                descriptor: descriptor(archive.digest, archive.size), compression: compression, archive: archive.diffID)
+                descriptor: descriptor(archive.digest, archive.size), compression: compression, diffID: archive.diffID)
         }
         let contents: [Layer] = list.contents.map {
             Layer(
-                descriptor: descriptor($0.digest, $0.size), compression: .none, archive: layerID($0), isFile: true,
+                descriptor: descriptor($0.digest, $0.size), compression: .none, diffID: layerID($0), isFile: true,
                 inline: inline[$0])
         }
         (config, layers, files) = (manifest.config, archives + contents, list)
@@ -61,26 +61,26 @@ package struct OrdinaryImage: Equatable, Sendable {
 
     /// Checks a container image's manifest and config. `invalidDocument` says why the image cannot be mounted.
     package init(manifest: Manifest, config bytes: [UInt8]) throws(OCISpecError) {
-        let archives: [Digest]
-        do throws(ImageDocument.Invalid) { archives = try ImageDocument.diffIDs(ofConfig: bytes) } catch {
+        let diffIDs: [Digest]
+        do throws(ImageDocument.Invalid) { diffIDs = try ImageDocument.diffIDs(ofConfig: bytes) } catch {
             throw OCISpecError(.invalidDocument, "\(error)")
         }
         // With one diff ID for each entry, an entry of an unknown type is meant as a layer, and is refused below.
         let descriptors: [Descriptor] =
-            archives.count == manifest.layers.count ? manifest.layers : manifest.fileSystemLayers
-        guard archives.count == descriptors.count else {
+            diffIDs.count == manifest.layers.count ? manifest.layers : manifest.fileSystemLayers
+        guard diffIDs.count == descriptors.count else {
             throw OCISpecError(
-                .invalidDocument, "the config names \(archives.count) layers, the manifest \(descriptors.count)")
+                .invalidDocument, "the config names \(diffIDs.count) layers, the manifest \(descriptors.count)")
         }
         var layers: [Layer] = []
-        for (descriptor, archive) in zip(descriptors, archives) {
+        for (descriptor, diffID) in zip(descriptors, diffIDs) {
             guard let compression = MediaTypes.layerCompression(descriptor.mediaType) else {
                 throw OCISpecError(
                     .invalidDocument,
                     "a layer of type \(OCISpecError.quote(descriptor.mediaType)) is not an archive that chunkd can read"
                 )
             }
-            layers.append(Layer(descriptor: descriptor, compression: compression, archive: archive))
+            layers.append(Layer(descriptor: descriptor, compression: compression, diffID: diffID))
         }
         config = manifest.config
         self.layers = layers

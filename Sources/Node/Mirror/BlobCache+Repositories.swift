@@ -8,12 +8,12 @@ import LinuxSystem
 /// chunkd has no credentials with which it could ask a registry, so it remembers earlier confirmations.
 extension BlobCache {
     /// Limit of bytes per file, enough for more than a hundred repositories.
-    private static var maxPlaces: Int { 64 << 10 }
+    private static var maxRepositories: Int { 64 << 10 }
 
     /// Whether a repository is known to have the blob.
     package func isKnown(_ digest: Digest, in repository: String) -> Bool {
         let bytes: [UInt8]? = tolerating("cannot read the repositories of a mirrored blob", mayBeMissing: true) {
-            try File(path: placesPath(digest), flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxPlaces)
+            try File(path: repositoriesPath(digest), flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxRepositories)
         }
         guard let bytes else { return false }
         // A line without an end was not written whole.
@@ -26,8 +26,9 @@ extension BlobCache {
     package func note(_ digest: Digest, in repository: String) throws(SystemError) {
         guard Directory.exists(path(digest)), !isKnown(digest, in: repository) else { return }
         let line = Array((repository + "\n").utf8)
-        let file = try File(path: placesPath(digest), flags: O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW, mode: 0o600)
-        guard try file.size() + UInt64(line.count) <= UInt64(Self.maxPlaces) else { return }
+        let file = try File(
+            path: repositoriesPath(digest), flags: O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW, mode: 0o600)
+        guard try file.size() + UInt64(line.count) <= UInt64(Self.maxRepositories) else { return }
         // With O_APPEND the line goes to the end, whatever the offset.
         try file.writeAll(line, at: 0)
     }

@@ -2,8 +2,8 @@ import COpenSSL
 import ChunkModel
 import PEMText
 
-/// The authorities whose indexers may vouch for layers.
-package struct VoucherAuthorities: Sendable {
+/// The authorities whose indexers may attest layers.
+package struct AttestationAuthorities: Sendable {
     private let pem: [UInt8]
     private let distrusted: DistrustedKeys
     package let count: Int
@@ -25,15 +25,15 @@ package struct VoucherAuthorities: Sendable {
     private static let role = "/chunkd/indexer/"
     private static let maxName = 2048
 
-    /// The identity of the indexer that signed a voucher; nil when the signature is wrong, its key is distrusted, or its
+    /// The identity of the indexer that signed an attestation; nil when the signature is wrong, its key is distrusted, or its
     /// signer is no indexer of these authorities.
-    package func signer(of voucher: LayerVoucher) -> String? {
-        let statement = voucher.statement
+    package func signer(of attestation: LayerAttestation) -> String? {
+        let statement = attestation.statement
         var name = [CChar](repeating: 0, count: Self.maxName)
         let isGood = chunkd_check_signature(
-            pem, pem.count, voucher.certificate, voucher.certificate.count, statement, statement.count,
-            voucher.signature, voucher.signature.count, &name, name.count)
-        guard isGood == 1, !distrusted.excludes(voucher.keyID) else { return nil }
+            pem, pem.count, attestation.certificate, attestation.certificate.count, statement, statement.count,
+            attestation.signature, attestation.signature.count, &name, name.count)
+        guard isGood == 1, !distrusted.excludes(attestation.keyID) else { return nil }
         let uri = String(decoding: name.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }, as: UTF8.self)
         guard uri.hasPrefix("spiffe://"), let slash = uri.dropFirst(9).firstIndex(of: "/"),
             uri[slash...].hasPrefix(Self.role), !uri[slash...].dropFirst(Self.role.count).isEmpty
@@ -42,7 +42,7 @@ package struct VoucherAuthorities: Sendable {
     }
 }
 
-extension LayerVoucher {
+extension LayerAttestation {
     private static let maxCertificate = 8 << 10
 
     /// The first certificate of a PEM text and its intermediates, in DER; nil when there is none, or they are too long.
@@ -53,8 +53,9 @@ extension LayerVoucher {
         return count > 0 ? Array(der[..<count]) : nil
     }
 
-    /// The indexer that has signed the voucher; nil when the signature is wrong. Any authority may have issued its
-    /// certificate, so this is a name to show, and no reason to believe the voucher: `VoucherAuthorities` has that.
+    /// The indexer that has signed the attestation; nil when the signature is wrong. Any authority may have issued its
+    /// certificate, so this is a name to show, and no reason to believe the attestation: `AttestationAuthorities` has
+    /// that.
     package var claimedSigner: String? {
         // PEM has at most 64 characters per line, which are 48 bytes.
         var pem = Array("-----BEGIN CERTIFICATE-----\n".utf8)
@@ -64,18 +65,18 @@ extension LayerVoucher {
             let count = EVP_EncodeBlock(&line, part, Int32(part.count))
             pem += line[..<Int(count)] + [UInt8(ascii: "\n")]
         }
-        return VoucherAuthorities(pem: pem + Array("-----END CERTIFICATE-----\n".utf8)).signer(of: self)
+        return AttestationAuthorities(pem: pem + Array("-----END CERTIFICATE-----\n".utf8)).signer(of: self)
     }
 
-    /// The voucher with a signature by a PEM key; nil when the key cannot sign.
-    package func signed(by certificate: [UInt8], key pem: [UInt8]) -> LayerVoucher? {
+    /// The attestation with a signature by a PEM key; nil when the key cannot sign.
+    package func signed(by certificate: [UInt8], key pem: [UInt8]) -> LayerAttestation? {
         let pem = PEMText(pem).bytes
         let statement = statement
         var signature = [UInt8](repeating: 0, count: 1024)
         let count = chunkd_sign(pem, pem.count, statement, statement.count, &signature, signature.count)
         guard count > 0 else { return nil }
-        return LayerVoucher(
-            archive: archive, headers: headers, index: index, certificate: certificate,
+        return LayerAttestation(
+            diffID: diffID, headers: headers, index: index, certificate: certificate,
             signature: Array(signature[..<count]))
     }
 }

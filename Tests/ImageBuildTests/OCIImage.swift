@@ -5,8 +5,8 @@ import OCISpec
 import RegistryClient
 import TestSupport
 
-/// Writes ordinary images into an OCI layout, as other tools would, or as no tool should.
-struct OrdinaryImage {
+/// Writes OCI images into an OCI layout, as other tools would, or as no tool should.
+struct OCIImage {
     enum Compression { case none, gzip, zstd }
 
     var layers: [[UInt8]]

@@ -8,7 +8,7 @@ import Testing
 
 extension EndToEnd {
     @Suite("Ordinary images are mounted as they are")
-    struct OrdinaryImages {
+    struct OCIImages {
         /// An image that other tools built of a tree, in a registry over plain HTTP.
         private final class Source {
             let images: Images
@@ -25,7 +25,7 @@ extension EndToEnd {
                 tree = files.isEmpty ? try images.sampleTree("tree") : try images.plainTree("tree", files)
                 reference = "\(registry.host)/test/ordinary:1"
                 authority = images.scratch.appending("pki")
-                try registry.pushOrdinaryImage(of: tree, to: reference)
+                try registry.pushOCIImage(of: tree, to: reference)
                 try control(["pki", "init", authority, "--trust-domain", "test.local"])
                 try control(["pki", "issue", authority, "pipeline", "--indexer"])
             }
@@ -86,7 +86,7 @@ extension EndToEnd {
         /// Waits until the largest layer is complete and matches its digest. No reader needs the one beneath the whiteout.
         private static func expectProven(_ node: Node, location: SourceLocation = #_sourceLocation) throws {
             let isProven = try Wait.until(.seconds(30)) {
-                try node.stat().images.flatMap(\.blobs).max { $0.rawBytes < $1.rawBytes }?.graduated == true
+                try node.stat().images.flatMap(\.blobs).max { $0.rawBytes < $1.rawBytes }?.fullyCached == true
             }
             #expect(isProven, "\(node.gateLog.suffix(2000))", sourceLocation: location)
         }
@@ -343,8 +343,8 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
-        /// Numbers of a file with the places of a layer: its places, then its stops.
-        enum LyingPlaces: String, CaseIterable, Sendable {
+        /// Numbers of a file with the checkpoints of a layer: its checkpoints, then its stops.
+        enum InvalidCheckpoints: String, CaseIterable, Sendable {
             /// The layer ends before its first chunk.
             case tooEarly
             /// There are no such chunks.
@@ -354,10 +354,12 @@ extension EndToEnd {
 
             var bytes: [UInt8] {
                 let second: [[UInt64]] = self == .beyondTheEnd ? [[4_000_000_000, 1 << 40, 900, 1000]] : []
-                let places = [[0, 0, 0, 500]] + second
-                var out = Array("CHKDPLC2".utf8) + Self.little(UInt64(places.count), 4) + Self.little(1, 4)
-                for place in places {
-                    out += Self.little(place[0], 4) + place[1...].flatMap { Self.little($0, 8) } + Self.little(0, 4)
+                let checkpoints = [[0, 0, 0, 500]] + second
+                var out = Array("CHKDPLC2".utf8) + Self.little(UInt64(checkpoints.count), 4) + Self.little(1, 4)
+                for checkpoint in checkpoints {
+                    out +=
+                        Self.little(checkpoint[0], 4) + checkpoint[1...].flatMap { Self.little($0, 8) }
+                        + Self.little(0, 4)
                     out += self == .badWindow ? Self.little(8, 8) : Self.little(0, 8)
                 }
                 return out + Self.little(1, 4) + Self.little(400, 8) + (self == .badWindow ? Self.little(0, 8) : [])
@@ -368,8 +370,8 @@ extension EndToEnd {
             }
         }
 
-        @Test("places that lie cost time and no read", arguments: LyingPlaces.allCases)
-        func places(_ lie: LyingPlaces) throws {
+        @Test("places that lie cost time and no read", arguments: InvalidCheckpoints.allCases)
+        func checkpoints(_ lie: InvalidCheckpoints) throws {
             let source = try Source()
             try source.index()
             let node = try source.node()
@@ -408,12 +410,12 @@ extension EndToEnd {
             let cluster = try Cluster(nodes: 3, settings: ["indexer: {address: \"10.77.0.2:4713\"}"])
             let image = try cluster.makeContainerImage("app", megabytes: 16)
             try cluster.script("indexer", ["start"])
-            try cluster.mount(1, image.ordinary)
+            try cluster.mount(1, image.oci)
             #expect(try cluster.images(1).first?.blobs.allSatisfy { $0.residentChunks == $0.chunks } == true)
             let log = cluster.directory + "/indexer.log"
             let isMade = Wait.until(.seconds(30)) { TemporaryDirectory.text(of: log).contains("index created") }
             #expect(isMade, "\(TemporaryDirectory.text(of: log))")
-            try cluster.mount(2, image.ordinary)
+            try cluster.mount(2, image.oci)
             #expect(
                 try cluster.images(2).first?.blobs.contains { $0.residentChunks > 0 } == false, "it came as a whole")
             let sums = try Command.run(
@@ -426,10 +428,10 @@ extension EndToEnd {
             var fromRegistry = 0.0
             let isShared = try Wait.until(.seconds(30)) {
                 let before = fromRegistry
-                try cluster.mount(3, image.ordinary)
+                try cluster.mount(3, image.oci)
                 fromRegistry = try cluster.metric(3, "chunkd_image_part_bytes_total", ["source": "registry"])
                 try cluster.exec(3, "umount", cluster.path(3, "mnt"))
-                try cluster.exec(3, "image", "rm", image.ordinary)
+                try cluster.exec(3, "image", "rm", image.oci)
                 return fromRegistry == before
             }
             #expect(isShared, "the index comes from the registry, not from node 2")

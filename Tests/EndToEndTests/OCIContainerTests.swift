@@ -5,7 +5,7 @@ import Testing
 
 extension EndToEnd.Containers {
     @Suite("Containers of ordinary images that have no index")
-    struct WholeImages {
+    struct FullPulls {
         @Test("three nodes that pull one at once cost the registry about one copy, mount it, and run it")
         func together() async throws {
             let cluster = try Cluster(nodes: 3, settings: ["snapshotter: {enabled: true}"])
@@ -14,7 +14,7 @@ extension EndToEnd.Containers {
             let runtimes = try (1...3).map { try cluster.startContainerd($0, snapshotter: "chunkd") }
             let before = sent()
             try await withThrowingTaskGroup(of: Void.self) { group in
-                for runtime in runtimes { group.addTask { _ = try await runtime.pull(image.ordinary) } }
+                for runtime in runtimes { group.addTask { _ = try await runtime.pull(image.oci) } }
                 try await group.waitForAll()
             }
             let ratio = Double(sent() - before) / Double(64 << 20)
@@ -23,9 +23,9 @@ extension EndToEnd.Containers {
             // Manifest and config.
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 9, "containerd took layers")
             for (number, runtime) in runtimes.enumerated() {
-                #expect(try cluster.images(number + 1).contains { $0.references == [image.ordinary] && $0.mounted })
+                #expect(try cluster.images(number + 1).contains { $0.references == [image.oci] && $0.mounted })
                 let pod = try await runtime.runPod("pod-\(number)")
-                let container = try await runtime.start("c\(number)", of: image.ordinary, in: pod)
+                let container = try await runtime.start("c\(number)", of: image.oci, in: pod)
                 try await EndToEnd.Containers.expectFiles(of: image, in: container, runtime)
                 try await EndToEnd.Containers.expectWrite(in: container, runtime)
                 try await runtime.remove(container: container)
@@ -37,7 +37,7 @@ extension EndToEnd.Containers {
         func bothForms() throws {
             let cluster = try Cluster(nodes: 3)
             let image = try cluster.makeContainerImage("app", megabytes: 16)
-            try cluster.exec(1, "prefetch", image.ordinary)
+            try cluster.exec(1, "prefetch", image.oci)
             func fetch(_ reference: String, on node: Int, from holder: Int) throws {
                 let blobs = try cluster.stat(holder).images.flatMap(\.blobs).count
                 try cluster.expectKnown(blobs: blobs, of: holder, to: node)
@@ -47,16 +47,16 @@ extension EndToEnd.Containers {
             }
             try fetch(image.converted, on: 2, from: 1)
             try cluster.scenario("kill", "1")
-            try cluster.index(image.ordinary, on: 2)
-            try fetch(image.ordinary, on: 3, from: 2)
+            try cluster.index(image.oci, on: 2)
+            try fetch(image.oci, on: 3, from: 2)
         }
 
         @Test("a node gives a layer to peers of each private image that has it, whichever came first or has gone")
         func privateForms() throws {
             let cluster = try Cluster(nodes: 2, hasPrivateRegistry: true)
             let image = try cluster.makeContainerImage("app", megabytes: 16)
-            for reference in [image.ordinary, image.converted] { try cluster.exec(1, "prefetch", reference) }
-            try cluster.exec(1, "image", "rm", image.ordinary)
+            for reference in [image.oci, image.converted] { try cluster.exec(1, "prefetch", reference) }
+            try cluster.exec(1, "image", "rm", image.oci)
             let blobs = try cluster.stat(1).images.flatMap(\.blobs).count
             try cluster.expectKnown(blobs: blobs, of: 1, to: 2)
             try cluster.exec(2, "prefetch", image.converted)
@@ -70,7 +70,7 @@ extension EndToEnd.Containers {
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             // 5 MB take more than the 20 s of the interval.
             try cluster.scenario("rate", "registry", "1500kbit")
-            try await runtime.pull(image.ordinary)
+            try await runtime.pull(image.oci)
             #expect(try cluster.metric(1, "chunkd_container_images_total", ["result": "pulling"]) >= 1)
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 3, "containerd took layers")
             #expect(try cluster.images(1).first?.mounted == true)
@@ -88,7 +88,7 @@ extension EndToEnd.Containers {
         init() async throws {
             cluster = try Cluster(nodes: 1, settings: ["snapshotter: {enabled: true}"])
             image = try cluster.makeContainerImage("app", megabytes: 24)
-            try cluster.index(image.ordinary)
+            try cluster.index(image.oci)
             runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             pod = try await runtime.runPod("pod")
             before = try cluster.snapshots(1, of: "chunkd")
@@ -121,8 +121,8 @@ extension EndToEnd.Containers {
         @Test("a container starts before the layers have come, and reads and writes what it should")
         func lazily() async throws {
             try cluster.throttleRegistry()
-            try await runtime.pull(image.ordinary)
-            let container = try await start("first", of: image.ordinary)
+            try await runtime.pull(image.oci)
+            let container = try await start("first", of: image.oci)
             let fetched = try cluster.stat(1).sources.reduce(0) { $0 + $1.bytes }
             #expect(fetched < 8 << 20, "a shell was started, and \(fetched) bytes fetched")
             try cluster.releaseRegistry()
@@ -130,14 +130,14 @@ extension EndToEnd.Containers {
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 3, "containerd took layers")
             try await expectFiles(image.sums, in: container)
             try await EndToEnd.Containers.expectWrite(in: container, runtime)
-            let other = try await start("second", of: image.ordinary)
+            let other = try await start("second", of: image.oci)
             try await EndToEnd.Containers.expectWrite(in: other, runtime)
             try await expectFiles(image.sums, in: other)
 
             for id in [container, other] { try await runtime.remove(container: id) }
             // The next process has not been asked for the image.
             try cluster.scenario("restart-snapshotter", "1")
-            try await runtime.removeImage(image.ordinary)
+            try await runtime.removeImage(image.oci)
             try EndToEnd.Containers().expectOnly(before, cluster, "chunkd")
             try expectImages(0)
             try await runtime.remove(pod)
@@ -145,11 +145,11 @@ extension EndToEnd.Containers {
 
         @Test("containers of an image and of one that was built from it run side by side, and after the other has gone")
         func builtBeside() async throws {
-            for reference in [image.converted, image.ordinary] { try await runtime.pull(reference) }
+            for reference in [image.converted, image.oci] { try await runtime.pull(reference) }
             let built = try await start("built", of: image.converted)
-            let ordinary = try await start("ordinary", of: image.ordinary)
-            try await runtime.remove(container: ordinary)
-            try await runtime.removeImage(image.ordinary)
+            let oci = try await start("ordinary", of: image.oci)
+            try await runtime.remove(container: oci)
+            try await runtime.removeImage(image.oci)
             try expectImages(1)
             try await expectFiles(image.sums, in: built)
             try await runtime.remove(pod)
@@ -157,16 +157,16 @@ extension EndToEnd.Containers {
 
         @Test("images share layers: a container of the base image sees no file of the other, also when that is removed")
         func sharedLayers() async throws {
-            try await runtime.pull(image.ordinary)
+            try await runtime.pull(image.oci)
             // containerd has all of its layers, and asks for none.
             try await runtime.pull(image.base)
             let base = try await start("base", of: image.base)
             try await expectFiles(image.baseSums, in: base)
-            let whole = try await start("whole", of: image.ordinary)
+            let whole = try await start("whole", of: image.oci)
             try await expectFiles(image.sums, in: whole)
 
             try await runtime.remove(container: whole)
-            try await runtime.removeImage(image.ordinary)
+            try await runtime.removeImage(image.oci)
             try expectImages(1)
             try await expectFiles(image.baseSums, in: base)
             // chunkd is not needed for what is here.
@@ -176,8 +176,8 @@ extension EndToEnd.Containers {
             try cluster.scenario("restart", "1")
 
             // The other way round: the upper layers come on top of those that are here.
-            try await runtime.pull(image.ordinary)
-            try await expectFiles(image.sums, in: try await start("back", of: image.ordinary))
+            try await runtime.pull(image.oci)
+            try await expectFiles(image.sums, in: try await start("back", of: image.oci))
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 6, "containerd took layers")
             #expect(try cluster.stat(1).integrity.mismatches == 0)
             try await runtime.remove(pod)
@@ -186,8 +186,8 @@ extension EndToEnd.Containers {
         @Test("after a power cut, containers of an image that has not come whole start, and fetch the rest")
         func powerCut() async throws {
             try cluster.throttleRegistry()
-            try await runtime.pull(image.ordinary)
-            _ = try await start("first", of: image.ordinary)
+            try await runtime.pull(image.oci)
+            _ = try await start("first", of: image.oci)
             try cluster.pauseRegistry()
             try cluster.script("containerd", ["stop", "1"])
             try cluster.scenario("reboot", "1")
@@ -195,7 +195,7 @@ extension EndToEnd.Containers {
             try cluster.scenario("restart", "1")
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             let pod = try await runtime.runPod("later")
-            let container = try await runtime.start("second", of: image.ordinary, in: pod, patience: .seconds(15))
+            let container = try await runtime.start("second", of: image.oci, in: pod, patience: .seconds(15))
             try await EndToEnd.Containers.expectFiles(of: image, in: container, runtime)
             #expect(try cluster.stat(1).integrity.integrityGap == false)
             try await runtime.remove(pod)

@@ -11,7 +11,7 @@ import Zstandard
 
 /// Layers that chunkgate mounts on an indexer's word, before their archives have come.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
-struct VoucherTests {
+struct AttestationTests {
     enum Statement: CaseIterable {
         case honest
         /// Two files have each other's names.
@@ -68,16 +68,16 @@ struct VoucherTests {
             try File(path: path, flags: O_RDONLY).contents(limit: 65_536)
         }
         let pem = try contents(signer.certificate)
-        let certificate = try #require(LayerVoucher.certificate(inPEM: pem))
+        let certificate = try #require(LayerAttestation.certificate(inPEM: pem))
         let key = try contents(signer.key)
-        let voucher = try #require(
-            LayerVoucher(
-                archive: SHA256.hash(archive), headers: SHA256.hash(stored),
+        let attestation = try #require(
+            LayerAttestation(
+                diffID: SHA256.hash(archive), headers: SHA256.hash(stored),
                 index: device.isEmpty ? nil : SHA256.hash(index)
             )
             .signed(by: certificate, key: key))
         let answer = try client.ask(
-            .offerLayer(SHA256.hash(archive)), try [stored, voucher.encoded(), index].map(GateImage.sealed))
+            .offerLayer(SHA256.hash(archive)), try [stored, attestation.encoded(), index].map(GateImage.sealed))
         guard case .reply(let errno, _, _) = answer else { return nil }
         return errno
     }
@@ -90,7 +90,7 @@ struct VoucherTests {
         let config = Array(#"{"author":"\#(name)","rootfs":\#(rootfs)}"#.utf8)
         let manifest = Array(#"{"config":{"digest":"\#(SHA256.hash(config))"},"layers":[]}"#.utf8)
         return try client.ask(
-            .openOrdinary(manifest: SHA256.hash(manifest), mount: mount), try [manifest, config].map(GateImage.sealed))
+            .openOCIImage(manifest: SHA256.hash(manifest), mount: mount), try [manifest, config].map(GateImage.sealed))
     }
 
     private func image(_ answer: GateProtocol.Event) throws -> GateProtocol.ImageInfo {
@@ -102,7 +102,7 @@ struct VoucherTests {
         if case .reply(let errno, _, _) = answer { Int32(errno) } else { nil }
     }
 
-    @Test func aFalseLayerIsNeverMountedAgainAndItsIndexerStaysDistrusted() throws {
+    @Test func anInvalidLayerIsNeverMountedAgainAndItsIndexerStaysDistrusted() throws {
         var gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }
         var client = try gate.connect()
@@ -273,7 +273,7 @@ struct VoucherTests {
         #expect(try offer(next.archive, headers: next.headers, device: next.device, to: client) == 0)
     }
 
-    @Test func aBuiltImageThatSharesTheDataOfAFalseLayerIsNotHarmed() throws {
+    @Test func aBuiltImageThatSharesTheDataOfAnInvalidLayerIsNotHarmed() throws {
         let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }
         let client = try gate.connect()
@@ -294,20 +294,20 @@ struct VoucherTests {
         for names in [[], [archive, archive]] { #expect(errno(try openBuilt(names: names)) == EINVAL) }
         let built = try image(try openBuilt(names: [archive]))
         #expect(try offer(layer.archive, headers: lie, device: layer.device, to: client) == 0)
-        let ordinary = try image(try open(layer, mount: false, in: client))
-        #expect(ordinary.blobs.map(\.handle) == built.blobs.map(\.handle))
+        let oci = try image(try open(layer, mount: false, in: client))
+        #expect(oci.blobs.map(\.handle) == built.blobs.map(\.handle))
         #expect(try client.fill(.init(blob: built.blobs[0].handle, chunk: 0), layer.device) == .resident)
         try #require(try Wait.until(.seconds(20)) { try client.counters()[.falseVouchers] == 1 })
         #expect(try image(try open(layer, mount: false, in: client)).tainted)
         #expect(try !image(try openBuilt(names: [archive])).tainted)
 
-        #expect(errno(try client.ask(.removeImage(manifest: ordinary.manifest))) == 0)
-        #expect(try image(try openBuilt(names: [archive])).blobs[0].graduated)
+        #expect(errno(try client.ask(.removeImage(manifest: oci.manifest))) == 0)
+        #expect(try image(try openBuilt(names: [archive])).blobs[0].fullyCached)
         #expect(try File(path: built.path + "/file", flags: O_RDONLY).bytes(at: 0, count: 1) == [1])
         #expect(errno(try client.ask(.beginLayer(archive))) == 0, "the false layer is in the way of the right one")
     }
 
-    @Test func aFalseLayerStaysRefusedWhenItsVoucherCannotBeLookedUp() throws {
+    @Test func anInvalidLayerStaysRefusedWhenItsAttestationCannotBeLookedUp() throws {
         let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }
         let client = try gate.connect()
@@ -396,7 +396,7 @@ struct VoucherTests {
         let now = try client.ask(.openImage(manifest: info.manifest, mount: false, blobCount: 0))
         guard case .image(let after) = now else { throw FixtureError("gone: \(now)") }
         #expect(after.tainted == !isHonest)
-        #expect(after.blobs.first?.graduated == isHonest)
+        #expect(after.blobs.first?.fullyCached == isHonest)
 
         let other = try Layer("c")
         let answer = try offer(other.archive, headers: other.headers, device: other.device, to: client)
@@ -468,11 +468,11 @@ struct VoucherTests {
         let certificate = try File(path: node.certificate, flags: O_RDONLY).contents(limit: 65_536)
         let key = try File(path: node.key, flags: O_RDONLY).contents(limit: 65_536)
         let digest = SHA256.hash([1])
-        let der = try #require(LayerVoucher.certificate(inPEM: certificate))
-        let voucher = try #require(
-            LayerVoucher(archive: digest, headers: digest, index: nil).signed(by: der, key: key))
+        let der = try #require(LayerAttestation.certificate(inPEM: certificate))
+        let attestation = try #require(
+            LayerAttestation(diffID: digest, headers: digest, index: nil).signed(by: der, key: key))
         let bundle = try File(path: authority.bundle, flags: O_RDONLY).contents(limit: 65_536)
-        #expect(VoucherAuthorities(pem: bundle).signer(of: voucher) == nil)
-        #expect(LayerVoucher(decoding: voucher.encoded()) == voucher)
+        #expect(AttestationAuthorities(pem: bundle).signer(of: attestation) == nil)
+        #expect(LayerAttestation(decoding: attestation.encoded()) == attestation)
     }
 }

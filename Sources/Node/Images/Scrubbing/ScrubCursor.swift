@@ -1,7 +1,7 @@
 import ChunkModel
 
 /// The position of the pass that checks everything on disk: images by digest, their blobs and chunks in order.
-struct ScrubPlace: Codable, Equatable, Sendable {
+struct ScrubCursor: Codable, Equatable, Sendable {
     /// Hexadecimal digest of the image's manifest. Empty before the first image.
     var image = ""
     var blob = 0
@@ -9,7 +9,7 @@ struct ScrubPlace: Codable, Equatable, Sendable {
 
     /// The chunks to hash next.
     struct Target: Equatable {
-        let place: ScrubPlace
+        let cursor: ScrubCursor
         let manifest: Digest
         let blob: GateProtocol.BlobInfo
     }
@@ -22,12 +22,12 @@ struct ScrubPlace: Codable, Equatable, Sendable {
         for info in images.sorted(by: { $0.manifest < $1.manifest }) {
             for (number, blob) in info.blobs.enumerated() where seen.insert(blob.handle).inserted {
                 if let start, info.manifest < start { continue }
-                let own = ScrubPlace(image: info.manifest.hex, blob: number, chunk: 0)
+                let own = ScrubCursor(image: info.manifest.hex, blob: number, chunk: 0)
                 if (own.image, own.blob) < (image, self.blob) { continue }
                 let first = (own.image, own.blob) == (image, self.blob) ? chunk : 0
                 guard first < Int(blob.chunkCount) else { continue }
-                let place = ScrubPlace(image: own.image, blob: number, chunk: first)
-                return Target(place: place, manifest: info.manifest, blob: blob)
+                let cursor = ScrubCursor(image: own.image, blob: number, chunk: first)
+                return Target(cursor: cursor, manifest: info.manifest, blob: blob)
             }
         }
         return nil
