@@ -11,7 +11,7 @@ OLDER_ENGINES = ("fuse", "loop", "tree")
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
 # These limit elapsed time to less than two seconds, measure the page cache, or change a setting of the kernel.
 EXCLUSIVE = (
-    "^KernelTests[.](ClockTests|DeadlineTests|GateOutageTests/aReaderOutlasts|PageCacheTests|QueueTests|CrowdTests/aCrowd"
+    "^KernelTests[.](ClockTests|DeadlineTests|GateOutageTests/aReaderOutlasts|PageCacheTests|QueueTests|OverloadTests/aCrowd"
     "|TreeTests/aTreeOfVeryMany)"
 )
 # These repeat one procedure for each hosted registry, or for each form of a layer.

@@ -10,35 +10,37 @@ import Testing
 @testable import Cluster
 
 @Suite("Two nodes with one name", .timeLimit(.minutes(2))) struct DuplicateNameTests {
-    private var namesakes = Namesakes()
+    private var nameConflicts = NameConflicts()
 
     private mutating func hear(_ incarnation: UInt64, hasLeft: Bool = false) throws -> Bool {
         let record = NodeRecord(
             name: try TestAuthority.name("own"), boot: 1, incarnation: incarnation, address: "10.0.0.2:4710",
             hasLeft: hasLeft)
-        return namesakes.note(try #require(record), isDirect: false, now: .zero)
+        return nameConflicts.note(try #require(record), isDirect: false, now: .zero)
     }
 
     @Test mutating func theLastRecordsOfAnEarlierProcessAreNoAlarm() throws {
         let alarms: [Bool] = [try hear(5), try hear(5), try hear(6), try hear(6), try hear(7, hasLeft: true)]
-        #expect(!alarms.contains(true) && namesakes.problem(now: .zero) == nil)
+        #expect(!alarms.contains(true) && nameConflicts.problem(now: .zero) == nil)
     }
 
     @Test mutating func aRecordThatKeepsReplacingOursIsReportedUntilItStops() throws {
         let alarms: [Bool] = [try hear(5), try hear(7), try hear(9), try hear(11)]
         #expect(alarms == [false, false, true, false])
-        #expect(namesakes.problem(now: .zero)?.address == "10.0.0.2:4710")
-        #expect(namesakes.problem(now: Namesakes.retention) == nil)
+        #expect(nameConflicts.problem(now: .zero)?.address == "10.0.0.2:4710")
+        #expect(nameConflicts.problem(now: NameConflicts.retention) == nil)
         _ = try hear(12, hasLeft: true)
-        #expect(namesakes.problem(now: .zero) == nil)
+        #expect(nameConflicts.problem(now: .zero) == nil)
     }
 
     @Test mutating func aNodeThatLostItsNameIsNotToldToCheckItsFirewall() throws {
         for incarnation: UInt64 in [5, 7, 9] { _ = try hear(incarnation) }
         let silence = ClusterProblem(reason: "not_reachable", check: "", status: .warn, found: "", advice: "")
-        #expect(Namesakes.causes(name: nil, network: silence) == [silence])
+        #expect(NameConflicts.causes(name: nil, network: silence) == [silence])
         #expect(
-            Namesakes.causes(name: namesakes.problem(now: .zero), network: silence).map(\.reason) == ["duplicate_name"])
+            NameConflicts.causes(name: nameConflicts.problem(now: .zero), network: silence).map(\.reason) == [
+                "duplicate_name"
+            ])
     }
 
     @Test func aCloneAndItsSeedBothSaySo() async throws {

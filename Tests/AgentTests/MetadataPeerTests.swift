@@ -58,19 +58,19 @@ import Testing
     private func loader(
         _ node: PullRig, onMissingIndex: @escaping @Sendable (Reference) -> Void = { _ in }
     ) throws -> Loaders {
-        let own: ClusterNode.Dependencies = node.cluster.parts
+        let own: ClusterNode.Dependencies = node.cluster.dependencies
         let path: String = "\(directory.path)/\(node.cluster.own)"
         let content: ContentStore = try ContentStore(directory: path)
-        let parts: ImageDependencies = ImageDependencies(
-            registry: node.registry, gate: own.gate, pipeline: own.pipeline,
+        let dependencies: ImageDependencies = ImageDependencies(
+            registry: node.registry, gate: own.gate, fetchQueue: own.fetchQueue,
             catalogue: try Catalogue(path: path + "/catalogue.sqlite"), content: content, disk: own.disk,
             metrics: node.metrics, logger: own.logger, cluster: node.cluster)
-        let sources: IndexSources = IndexSources(parts, onMissingIndex: onMissingIndex)
-        let manifests: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
+        let sources: IndexSources = IndexSources(dependencies, onMissingIndex: onMissingIndex)
+        let manifests: ManifestLoader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let layers: KnownLayers = KnownLayers(gate: own.gate, content: content, disk: own.disk)
         return (
-            manifests, LazyIndexLoader(node: parts, sources: sources, loader: manifests, layers: layers),
-            TraceFinder(parts: parts, exchange: sources.exchange, lookups: sources.lookups)
+            manifests, LazyIndexLoader(node: dependencies, sources: sources, loader: manifests, layers: layers),
+            TraceFinder(dependencies: dependencies, exchange: sources.exchange, lookups: sources.lookups)
         )
     }
 

@@ -15,22 +15,23 @@ import Testing
         let gate = try FakeGate(path: directory.path + "/gate.sock")
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let client = try GateClient(
-            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), pipeline: FetchPipeline(), logger: logger)
+            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), fetchQueue: FetchEventQueue(),
+            logger: logger)
         defer { client.stop() }
         let port = try Ports.free()
         let endpoint = MetricsEndpoint(
             AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port)), metrics: AgentMetrics(), logger: logger)
-        let keeper = PortKeeper([endpoint.servedPort], gate: client, logger: logger)
+        let retainer = PortRetainer([endpoint.servedPort], gate: client, logger: logger)
         await endpoint.run(gate: client, obstacle: { _ in nil }, onShortage: {})
         #expect(endpoint.port == Int(port))
 
         // Without a connection, nothing counts as sent.
-        await keeper.update()
+        await retainer.update()
         try client.start()
         #expect(await client.isBack(within: .seconds(20)))
-        await keeper.update()
+        await retainer.update()
         let first = gate.keptPorts
-        await keeper.update()
+        await retainer.update()
         #expect(first.count == 1 && gate.keptPorts.elementsEqual(first, by: ===))
 
         await endpoint.stop()

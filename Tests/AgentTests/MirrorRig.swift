@@ -103,10 +103,10 @@ final class MirrorRig: Sendable {
             self.disk = disk
             let gate = try GateClient(
                 path: directory + "/none.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
-                pipeline: FetchPipeline(), logger: logger)
+                fetchQueue: FetchEventQueue(), logger: logger)
             let cluster = try ClusterNode(
                 ClusterNode.Dependencies(
-                    settings: settings, pipeline: FetchPipeline(), gate: gate, metrics: metrics,
+                    settings: settings, fetchQueue: FetchEventQueue(), gate: gate, metrics: metrics,
                     clusterMetrics: clusterMetrics, logger: logger, disk: disk, spans: SpanRecorder()),
                 advertise: try #require(PeerAddress("127.0.0.1:\(peers.port)")))
             try await cluster.run(group)

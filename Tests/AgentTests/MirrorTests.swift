@@ -188,7 +188,7 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [8_000_000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             try await rig.pull(image)
-            #expect(rig.endpoint.service.parts.cache.hashedBytes == 0, "it was hashed on its way to the disk")
+            #expect(rig.endpoint.service.dependencies.cache.hashedBytes == 0, "it was hashed on its way to the disk")
         }
         // A process that has hashed nothing yet.
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
@@ -203,7 +203,7 @@ import Testing
                 }
                 try await group.waitForAll()
             }
-            #expect(rig.endpoint.service.parts.cache.hashedBytes == 8_000_000)
+            #expect(rig.endpoint.service.dependencies.cache.hashedBytes == 8_000_000)
         }
     }
 

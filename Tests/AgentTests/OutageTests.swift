@@ -75,7 +75,8 @@ import Testing
                 "http://127.0.0.1:\(port)/v2/test/base/manifests/\(base.manifest)?ns=\(workshop.host)")
             try deleteRepository()
             #expect(await read(1) == .bytes(image.bytes(image.range(1..<2))))
-            let origins: [CatalogueOrigin]? = try await agent.images.parts.catalogue.image(image.manifest)?.origins
+            let origins: [CatalogueOrigin]? = try await agent.images.dependencies.catalogue.image(image.manifest)?
+                .origins
             #expect(origins?.map(\.repository) == ["\(workshop.host)/test/app"], "they decide how the image is shared")
         }
         try await workshop.run { _ in #expect(await read(2) == .bytes(image.bytes(image.range(2..<3)))) }

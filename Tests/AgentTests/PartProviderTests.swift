@@ -155,7 +155,7 @@ import Testing
                 // A blob stays until its last response has released it.
                 _ = await Wait.eventually(.seconds(60)) {
                     _ = await mirror.endpoint.shrinkCache(by: .max, unusedFor: .zero)
-                    return mirror.endpoint.service.parts.cache.bytes == 0
+                    return mirror.endpoint.service.dependencies.cache.bytes == 0
                 }
             }
         case .layerSpool:
@@ -195,7 +195,8 @@ import Testing
                 table.byID[id] = blob
             }
             let complaints = ChunkComplaints(
-                view: cluster.view, blobs: cluster.blobs, pipeline: cluster.parts.pipeline, gate: cluster.parts.gate)
+                view: cluster.view, blobs: cluster.blobs, fetchQueue: cluster.dependencies.fetchQueue,
+                gate: cluster.dependencies.gate)
             cluster.partTable.add(
                 StoredFileProvider(file: file, blob: id, blobs: cluster.blobs, complaints: complaints))
             return Fixture(expected: pieces) { cluster.blobs.table.withLock { $0.swarms[blob] = nil } }

@@ -78,7 +78,8 @@ struct PullFallbackTests {
             await images.locks.exclusively(native.manifest) { @Sendable in
                 let pull = Task { try await agent.service.pullForContainers(request) { _ in } }
                 #expect(
-                    await Wait.eventually(.seconds(20)) { await !images.opener.hydrator.askedForContainers.isEmpty })
+                    await Wait.eventually(.seconds(20)) { await !images.opener.hydrator.requestedForContainers.isEmpty }
+                )
                 pull.cancel()
             }
             #expect(await Wait.eventually(.seconds(20)) { await images.table.isMounted(native.manifest) })

@@ -132,7 +132,8 @@ final class PullRig: Sendable {
         work = try WorkQueue("test", threads: 2)
         gate = try LayerGate(path: directory + "/gate.sock")
         client = try GateClient(
-            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), pipeline: FetchPipeline(), logger: logger)
+            path: gate.path, arena: try Arena(slotSize: 4096, slotCount: 1), fetchQueue: FetchEventQueue(),
+            logger: logger)
         try client.start()
         var configuration = RegistryConfiguration(
             hosts: [host: HostConfiguration(usesPlainHTTP: true, credential: credential)])
@@ -140,7 +141,7 @@ final class PullRig: Sendable {
         registry = RegistryClient(configuration: configuration)
         let cluster = try ClusterNode(
             ClusterNode.Dependencies(
-                settings: settings, pipeline: FetchPipeline(), gate: client, metrics: metrics,
+                settings: settings, fetchQueue: FetchEventQueue(), gate: client, metrics: metrics,
                 clusterMetrics: ClusterMetrics(metrics.registry), logger: logger, disk: work, spans: SpanRecorder()),
             advertise: try #require(PeerAddress("127.0.0.1:\(port)")))
         self.cluster = cluster

@@ -119,7 +119,7 @@ import Testing
     }
 
     @Test("what one node has pulled comes from it alone when the registry is away")
-    func registryAway() async throws {
+    func registryUnavailable() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
@@ -248,9 +248,9 @@ import Testing
     }
 
     @Test("a registry whose layers take all of its turns leaves turns for others")
-    func turns() async throws {
-        let turns = Turns(each: 1, all: 2)
-        let result = try await turns.run("slow") { try await turns.run("other") { true } }
+    func semaphore() async throws {
+        let semaphore = KeyedSemaphore(each: 1, all: 2)
+        let result = try await semaphore.run("slow") { try await semaphore.run("other") { true } }
         #expect(result)
     }
 

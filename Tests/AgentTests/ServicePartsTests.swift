@@ -13,7 +13,7 @@ import Testing
 struct ServicePartsTests {
     private func limits(_ settings: AgentSettings) -> BandwidthLimits {
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-        return BandwidthLimits(settings, pipeline: FetchPipeline(), cluster: nil, logger: logger)
+        return BandwidthLimits(settings, fetchQueue: FetchEventQueue(), cluster: nil, logger: logger)
     }
 
     @Test("a reload replaces only the bandwidth limits that it changes")

@@ -94,12 +94,12 @@ import Testing
             #expect(bytes.range == UInt64(chunk) * 4096..<UInt64(chunk + 1) * 4096)
             tickets.append(ticket)
         }
-        #expect(state.desk.active == 2)
-        state.desk.finish(tickets[1])
-        state.desk.finish(tickets[1])
-        #expect(state.desk.active == 1)
-        state.desk.finish(tickets[0])
-        #expect(state.desk.active == 0)
+        #expect(state.admission.active == 2)
+        state.admission.finish(tickets[1])
+        state.admission.finish(tickets[1])
+        #expect(state.admission.active == 1)
+        state.admission.finish(tickets[0])
+        #expect(state.admission.active == 0)
     }
 
     @Test func onlyWhoIsBelowHasItFetched() {
@@ -131,7 +131,7 @@ import Testing
             let asked = ChunkRequest(chunk: name, blob: blob, at: 1, count: 1, fetch: false)
             guard case .serve(let ticket, _, _) = state.look(asked, below, hasAsked: false, mayWait: true, now: .zero)
             else { return false }
-            state.desk.finish(ticket)
+            state.admission.finish(ticket)
             return true
         }
         #expect(isServed(publicName, in: id) && isServed(privateName, in: privateID))
@@ -221,7 +221,7 @@ import Testing
             asked.chunk = name
             let look = state.look(asked, peer, hasAsked: false, mayWait: true, now: .zero)
             if case .serve(let ticket, _, _) = look {
-                state.desk.finish(ticket)
+                state.admission.finish(ticket)
                 return true
             }
             guard case .answer(.absent(nil)) = look else {

@@ -39,7 +39,7 @@ private struct Downloads {
                 starts.append(Start(at: now, plan: plan))
                 underWay.append((now + takes, plan))
             case .settled(let key, _, let resident, _): settled[key] = (now, resident)
-            case .copy, .cancel, .hasten, .fail, .quarantined, .complain, .released, .makeRoom, .outrun: break
+            case .copy, .cancel, .hasten, .fail, .quarantined, .complain, .released, .evict, .outrun: break
             }
         }
         if !located.isEmpty { send(.located(located)) }

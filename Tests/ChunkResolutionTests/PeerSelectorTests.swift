@@ -370,7 +370,7 @@ import Testing
         var waits: Set<Duration> = []
         for name in order[1...4] {
             var selector = PeerSelector(own: name)
-            selector.noteEnded(order[0], bytes: 1, of: blob, segment: 0, fetch: true, .crowded, now: .zero)
+            selector.noteEnded(order[0], bytes: 1, of: blob, segment: 0, fetch: true, .peerOverloaded, now: .zero)
             let plan = try #require(
                 selector.plan([(0, .demand)], of: blob, layout: layout, index: index, now: .zero).first)
             #expect(plan.sources.isEmpty)

@@ -25,7 +25,7 @@ import Testing
         var copies: [ChunkKey] = []
         var locates: [ChunkKey] = []
         var waiting: [ChunkKey: Int] = [:]
-        var roomAsked = false
+        var evictionsRequested = false
         /// Ranges for a gate that went away. Their chunks reach no reader.
         var cancelled: Set<UInt64> = []
         /// Second ranges for one chunk are beyond the limits of the first.
@@ -47,7 +47,7 @@ import Testing
                     ranges.append(plan)
                 case .fail(let key, _, _): waiting[key] = nil
                 case .settled(let key, _, let resident, _): if resident { waiting[key] = nil }
-                case .makeRoom: roomAsked = true
+                case .evict: evictionsRequested = true
                 case .outrun: break
                 case .cancel(let id): cancelled.insert(id)
                 case .quarantined, .released, .hasten, .complain: break
@@ -95,9 +95,9 @@ import Testing
         case 13..<18: verdict(&world, &random)
         case 18: world.send(.tick)
         default:
-            if world.roomAsked {
-                world.roomAsked = false
-                world.send(.roomMade(.random(using: &random)))
+            if world.evictionsRequested {
+                world.evictionsRequested = false
+                world.send(.evictionEnded(.random(using: &random)))
             } else if Int.random(in: 0..<40, using: &random) == 0 {
                 world.fills = []
                 world.copies = []
@@ -155,9 +155,9 @@ import Testing
     private func drain(_ world: inout World) {
         for _ in 0..<500 {
             world.now += .seconds(1)
-            if world.roomAsked {
-                world.roomAsked = false
-                world.send(.roomMade(true))
+            if world.evictionsRequested {
+                world.evictionsRequested = false
+                world.send(.evictionEnded(true))
             }
             while !world.locates.isEmpty {
                 world.send(.located([LocatedChunk(world.locates.removeFirst(), [.registry])]))

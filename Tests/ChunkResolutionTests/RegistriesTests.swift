@@ -85,14 +85,14 @@ import Testing
     @Test func aChunkThatFoundNoRoomDoesNotWaitForTheArchiveThatHasPassedIt() throws {
         var (scheduler, plan) = try streaming()
         _ = send(.filled(ChunkKey(slow, 3), .writeFailed, errno: 28, from: plan.source), to: &scheduler)
-        #expect(plans(send(.roomMade(true), to: &scheduler)).count == 1)
+        #expect(plans(send(.evictionEnded(true), to: &scheduler)).count == 1)
     }
 
     @Test func aFullDiskEndsAnArchiveAndReadersDoNotStartItAgainAtOnce() throws {
         var (scheduler, plan) = try streaming()
         let full = send(.filled(ChunkKey(slow, 1), .writeFailed, errno: 28, from: plan.source), to: &scheduler)
-        #expect(full == [.cancel(range: plan.id), .makeRoom])
-        #expect(send(.roomMade(false), to: &scheduler).contains(.fail(ChunkKey(slow, 3), .noSpace, .noSpace)))
+        #expect(full == [.cancel(range: plan.id), .evict])
+        #expect(send(.evictionEnded(false), to: &scheduler).contains(.fail(ChunkKey(slow, 3), .noSpace, .noSpace)))
         #expect(miss(slow, 2, &scheduler).isEmpty && scheduler.pendingDemand == 0)
         #expect(miss(slow, 2, &scheduler, at: .seconds(4)).count == 1)
     }

@@ -133,7 +133,7 @@ import Testing
         run.at(0, .located([LocatedChunk(key(0), [.registry])]))
         run.at(1, .filled(key(0), .writeFailed, errno: 28))
         run.at(2, .rangeEnded(id: 1, delivered: 1, failure: nil))
-        run.at(3, .roomMade(true))
+        run.at(3, .evictionEnded(true))
         run.at(4, .filled(key(0), .writeFailed, errno: 28))
         #expect(
             run.text == """

@@ -67,7 +67,7 @@ struct Transcript {
         case .gateLost: "gate lost"
         case .forget(let blob): "forget \(blob)"
         case .newSources(let blob): "new sources of \(blob)"
-        case .roomMade(let made): made ? "room made" : "no room"
+        case .evictionEnded(let made): made ? "room made" : "no room"
         case .progress(let list): "progress of \(list.map(\.id))"
         case .throttled(let id): "range \(id) throttled"
         case .tick: "tick"
@@ -91,7 +91,7 @@ struct Transcript {
         case .released(let blob): "released \(blob)"
         case .complain(let peer, let key): "complain to \(peer) of \(key)"
         case .outrun(let peer, _): "left \(peer)"
-        case .makeRoom: "make room"
+        case .evict: "make room"
         }
     }
 }

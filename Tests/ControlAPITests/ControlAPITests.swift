@@ -344,10 +344,10 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
         let call = Task { try await client.mount(MountRequest(reference: "slow")) }
         #expect(await fixture.service.mountWasCalled())
         let error = await #expect(throws: ControlError.self) {
-            try await ControlClient(socketPath: fixture.socket, patience: .zero).stat()
+            try await ControlClient(socketPath: fixture.socket, timeout: .zero).stat()
         }
         #expect(error?.code == .busy)
-        // A client with patience gets its turn.
+        // A client that waits gets its turn.
         let next = Task { try await ControlClient(socketPath: fixture.socket).stat() }
         // Long enough to be refused once: nothing tells of it.
         try await Task.sleep(for: .milliseconds(300))

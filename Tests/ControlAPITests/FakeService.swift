@@ -60,7 +60,7 @@ final class FakeService: ControlService {
     static let explained: ExplainReply = {
         var blob = ExplainedBlob(blob: digest, chunks: .max, residentChunks: 0, sharing: "public", chunk: 7)
         blob.segment = .max
-        blob.holders = [ExplainedHolder(node: "b", zone: "", state: "partial", likelihood: 0.1, passedOver: "why")]
+        blob.holders = [ExplainedHolder(node: "b", zone: "", state: "partial", likelihood: 0.1, skipped: "why")]
         blob.sources = [ExplainedSource("b", why: "has it")]
         return ExplainReply(subject: "r.example/a:1", kind: "image", blobs: [blob])
     }()
@@ -122,7 +122,7 @@ final class FakeService: ControlService {
         reader.blob = digest
         reader.asked = ["peer/b", "registry/r.example"]
         return FaultsReply(
-            blocked: [reader, BlockedReader(pid: 0, blockedSeconds: 0, chunk: 0, step: "x")], isCut: true)
+            blocked: [reader, BlockedReader(pid: 0, blockedSeconds: 0, chunk: 0, step: "x")], isTruncated: true)
     }()
 
     static let event = NodeEvent(
@@ -252,6 +252,7 @@ extension FakeService {
             endUnixNanoseconds: .max, isError: true, result: "timeout", carrier: TraceContext(trace: trace, span: id),
             attributes: ["flag": .flag(true), "number": .number(-7), "text": .text("true")])
         return SpansReply(
-            node: "a", version: "1", traces: [TraceRecord(traceId: trace, spans: [span], dropped: 2)], isCut: true)
+            node: "a", version: "1", traces: [TraceRecord(traceId: trace, spans: [span], dropped: 2)], isTruncated: true
+        )
     }()
 }

@@ -69,7 +69,7 @@ final class ScriptedAgent: ControlService {
         blob.holders = [
             ExplainedHolder(node: "b", zone: "z", state: "partial", likelihood: 0.75),
             ExplainedHolder(
-                node: "c", zone: "", state: "complete", likelihood: 1, passedOver: "quarantined: wrong_bytes"),
+                node: "c", zone: "", state: "complete", likelihood: 1, skipped: "quarantined: wrong_bytes"),
         ]
         blob.sources = [ExplainedSource("b", why: "has it"), ExplainedSource("registry/r.example", why: "then")]
         return ExplainReply(subject: "r.example/a:1", kind: "image", blobs: [blob])
@@ -213,7 +213,8 @@ final class ScriptedAgent: ControlService {
         reader.attempts = 3
         reader.asked = ["peer/b", "registry/r.example"]
         return FaultsReply(
-            blocked: [reader, BlockedReader(pid: 0, blockedSeconds: 0.1, chunk: 18, step: "describing")], isCut: true)
+            blocked: [reader, BlockedReader(pid: 0, blockedSeconds: 0.1, chunk: 18, step: "describing")],
+            isTruncated: true)
     }
 
     /// One more event at each call, four at most: then the agent has gone.

@@ -171,7 +171,7 @@ import Testing
         }
         #expect(error?.code == "deadline" && ContinuousClock.now - start < .seconds(60))
         let endless = try await OwnThread.run { try SupportCapture.program("yes", [], limit: 10_000) }
-        #expect(endless.bytes.count == 10_000 && endless.isCut)
+        #expect(endless.bytes.count == 10_000 && endless.isTruncated)
         let slow = try await OwnThread.run { try SupportCapture.program("sleep", ["600"], seconds: 1) }
         #expect(slow.error == "sleep timed out after 1 s")
     }

@@ -68,7 +68,7 @@ extension EndToEnd {
         }
 
         @Test("the registry away: what is here reads, metadata is there, the rest is EIO within the deadline")
-        func registryAway() throws {
+        func registryUnavailable() throws {
             let images = try Images()
             var options = Node.Options()
             options.settings = ["fetch: {deadline: 3s}", "gate: {deadline: 5s}"]

@@ -61,7 +61,7 @@ final class Node {
     var gateLog: String { gateProcess?.log ?? "" }
     var agentLog: String { agentProcess?.log ?? "" }
 
-    /// The gate's working process: the only child of the keeper.
+    /// The gate's working process: the only child of the supervisor.
     var gateChildPid: pid_t? { ProcessStatus(gatePid)?.children.first }
 
     func startGate() throws {

@@ -95,7 +95,7 @@ extension EndToEnd.Containers {
         }
 
         private func start(_ name: String, of image: String) async throws -> String {
-            let container = try await runtime.start(name, of: image, in: pod, patience: .seconds(15))
+            let container = try await runtime.start(name, of: image, in: pod, timeout: .seconds(15))
             try cluster.expectGreeting(of: name)
             return container
         }
@@ -195,7 +195,7 @@ extension EndToEnd.Containers {
             try cluster.scenario("restart", "1")
             let runtime = try cluster.startContainerd(1, snapshotter: "chunkd")
             let pod = try await runtime.runPod("later")
-            let container = try await runtime.start("second", of: image.oci, in: pod, patience: .seconds(15))
+            let container = try await runtime.start("second", of: image.oci, in: pod, timeout: .seconds(15))
             try await EndToEnd.Containers.expectFiles(of: image, in: container, runtime)
             #expect(try cluster.stat(1).integrity.integrityGap == false)
             try await runtime.remove(pod)

@@ -148,7 +148,7 @@ extension EndToEnd {
             #expect(try Wait.until(.seconds(20)) { try Directory.names(snapshots).isEmpty })
             let pod = try await runtime.runPod("again")
             try await runtime.pull(node.image.converted)
-            let third = try await runtime.start("third", of: node.image.converted, in: pod, patience: .seconds(15))
+            let third = try await runtime.start("third", of: node.image.converted, in: pod, timeout: .seconds(15))
             try await node.read(third)
             try await runtime.remove(pod)
         }

@@ -33,7 +33,7 @@ extension EndToEnd.Containers {
         }
         func start(_ name: String) async throws -> String {
             let container = try await runtime.start(
-                name, of: image.converted, in: pod, patience: .seconds(15))
+                name, of: image.converted, in: pod, timeout: .seconds(15))
             try cluster.expectGreeting(of: name)
             return container
         }
@@ -164,7 +164,7 @@ extension EndToEnd.Containers {
             try await EndToEnd.Containers.expectFiles(of: node.image, in: agent, runtime)
             // It serves the node, and what was there before runs again.
             try cluster.scenario("restart", "1")
-            let other = try await runtime.start("second", of: node.image.converted, in: pod, patience: .seconds(15))
+            let other = try await runtime.start("second", of: node.image.converted, in: pod, timeout: .seconds(15))
             try await EndToEnd.Containers.expectFiles(of: node.image, in: other, runtime)
             #expect(try cluster.stat(1).integrity.integrityGap == false)
             try await runtime.remove(pod)

@@ -58,13 +58,13 @@ import Testing
     }
 
     @Test("addresses that cannot be connected to are looked up anew before they are used again")
-    func doubt() {
+    func requestRefresh() {
         var table = NameTable()
         known(&table, "a.example", at: .zero)
-        table.doubt("a.example", now: .milliseconds(10))
+        table.requestRefresh("a.example", now: .milliseconds(10))
         var answer = table.ask("a.example", now: .milliseconds(20))
         #expect(answer == .known(["192.0.2.1"]), "that answer has just come")
-        table.doubt("a.example", now: .seconds(2))
+        table.requestRefresh("a.example", now: .seconds(2))
         answer = table.ask("a.example", now: .seconds(2))
         equal(answer, .wait(old: ["192.0.2.1"]))
         equal(table.next(), "a.example")

@@ -129,7 +129,7 @@ struct EvictionPolicyTests {
     }
 }
 
-/// The image types without a gate, a registry or a running pipeline.
+/// The image types without a gate, a registry or a running fetch engine.
 @Suite(.timeLimit(.minutes(1))) @ImageActor struct ImageStateTests {
     private let table = ImageTable()
 
@@ -138,18 +138,18 @@ struct EvictionPolicyTests {
             info: image(number, mounted: mounted, blobs: blobs), keys: blobs.map(key), isDescribed: true)
     }
 
-    private func withParts(_ body: (ImageDependencies) async throws -> Void) async throws {
+    private func withDependencies(_ body: (ImageDependencies) async throws -> Void) async throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-images")
-        let (pipeline, disk) = (FetchPipeline(), try WorkQueue("test", threads: 1))
+        let (fetchQueue, disk) = (FetchEventQueue(), try WorkQueue("test", threads: 1))
         defer { withExtendedLifetime(directory) { disk.stop() } }
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let gate = try GateClient(
-            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1), pipeline: pipeline,
+            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1), fetchQueue: fetchQueue,
             logger: logger)
         let registry = RegistryClient(configuration: RegistryConfiguration())
         try await body(
             ImageDependencies(
-                registry: registry, gate: gate, pipeline: pipeline,
+                registry: registry, gate: gate, fetchQueue: fetchQueue,
                 catalogue: try Catalogue(path: directory.path + "/catalogue.sqlite"),
                 content: try ContentStore(directory: directory.path + "/content"), disk: disk, metrics: AgentMetrics(),
                 logger: logger, cluster: nil))
@@ -200,7 +200,7 @@ struct EvictionPolicyTests {
     }
 
     @Test func aPullProvesAccessOnlyUpToItsHighestLayer() async throws {
-        try await withParts { parts in
+        try await withDependencies { dependencies in
             let diffIDs: [Digest] = (1...3).map { key($0).blob }
             let list: String = diffIDs.map { "\"\($0)\"" }.joined(separator: ",")
             let config: [UInt8] = Array(#"{"rootfs":{"type":"layers","diff_ids":[\#(list)]}}"#.utf8)
@@ -211,21 +211,21 @@ struct EvictionPolicyTests {
                 mediaType: MediaTypes.ociConfig, digest: SHA256.hash(config), size: UInt64(config.count))
             let bytes: [UInt8] = try OCIJSON.encode(Manifest(config: named, layers: layers))
             let manifest: Digest = SHA256.hash(bytes)
-            try parts.content.write(.config, named.digest, config)
-            try parts.content.write(.manifest, manifest, bytes)
+            try dependencies.content.write(.config, named.digest, config)
+            try dependencies.content.write(.manifest, manifest, bytes)
             @ImageActor func proven(bootstrapSize: UInt64, blobs: [UInt32]) async -> [Bool] {
                 let info = GateProtocol.ImageInfo(
                     manifest: manifest, mounted: true, tainted: false, bootstrapSize: bootstrapSize, path: "",
                     blobs: image(0, blobs: blobs).blobs)
                 table.states[manifest] = ImageTable.State(info: info)
-                await table.readListings(parts)
+                await table.readListings(dependencies)
                 return zip(layers, diffIDs).map {
                     table.states.has(.listed(.access(LayerPair(stored: $0.digest, content: $1))))
                 }
             }
             #expect(await proven(bootstrapSize: 0, blobs: [1, 2]) == [true, true, false])
             // The listing is read only once.
-            parts.content.remove(.manifest, manifest)
+            dependencies.content.remove(.manifest, manifest)
             #expect(await proven(bootstrapSize: 10, blobs: [1, 2]) == [true, true, true])
         }
     }
@@ -237,7 +237,7 @@ struct EvictionPolicyTests {
         table.states[digest(2)]?.repository = try Reference("example.test/app")
         var settings = AgentSettings.defaults.hydrate
         settings.enabled = true
-        let hydrator = Hydrator(FetchPipeline(), table, settings)
+        let hydrator = Hydrator(FetchEventQueue(), table, settings)
         for number: UInt32 in 1...3 { hydrator.start(digest(number)) }
         #expect(Set(hydrator.jobs.keys) == [digest(1), digest(2)])
 
@@ -249,9 +249,9 @@ struct EvictionPolicyTests {
     }
 
     @Test func theRecorderNotesUsesAndSurvivesAFailedRequest() async throws {
-        try await withParts { parts in
-            let recorder = ImageRecorder(parts)
-            for number: UInt32 in 1...2 { try await parts.catalogue.record(record(number)) }
+        try await withDependencies { dependencies in
+            let recorder = ImageRecorder(dependencies)
+            for number: UInt32 in 1...2 { try await dependencies.catalogue.record(record(number)) }
             await recorder.noteUses(of: [digest(2)])
             #expect(await recorder.images().filter { $0.lastUsed > 0 }.map(\.manifest) == [digest(2)])
             let result: Int? = await recorder.attempt { _ in throw AgentError(.image, "test") }
@@ -260,16 +260,17 @@ struct EvictionPolicyTests {
     }
 
     @Test func storedImagesAreFoundByNameOrDigestPrefix() async throws {
-        try await withParts { parts in
-            let recorder = ImageRecorder(parts)
+        try await withDependencies { dependencies in
+            let recorder = ImageRecorder(dependencies)
             let resolver = ImageResolver(
-                parts: parts, table: table, recorder: recorder, loader: ManifestLoader(parts: parts, exchange: nil))
-            try await parts.catalogue.record(record(1, name: "example.test/app:latest"))
+                dependencies: dependencies, table: table, recorder: recorder,
+                loader: ManifestLoader(dependencies: dependencies, exchange: nil))
+            try await dependencies.catalogue.record(record(1, name: "example.test/app:latest"))
             await #expect(throws: AgentError.self) { try await resolver.storedDigest("example.test/app") }
             add(1, blobs: [1])
             #expect(try await resolver.storedDigest("example.test/app") == digest(1))
             #expect(try await resolver.storedDigest(digest(1).short) == digest(1))
-            let queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
+            let queries = ImageQueries(dependencies: dependencies, table: table, recorder: recorder, resolver: resolver)
             #expect(await queries.names(of: [key(1), key(2)]) == [key(1): "example.test/app:latest"])
         }
     }

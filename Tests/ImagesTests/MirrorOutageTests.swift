@@ -6,7 +6,7 @@ import Testing
 
 struct MirrorOutageTests {
     let start = ContinuousClock.now
-    let pull = PullBook.Key("registry.example/app", SHA256.hash([UInt8]([1])))
+    let pull = PullSourceTable.Key("registry.example/app", SHA256.hash([UInt8]([1])))
 
     private func running(seconds: Int) -> MirrorOutage {
         var outage = MirrorOutage(started: start)

@@ -104,9 +104,9 @@ final class RunningGate: Sendable {
 
     deinit { kill() }
 
-    /// Ends keeper and worker at once, as a power cut of the group would.
+    /// Ends supervisor and worker at once, as a power cut of the group would.
     func kill() {
-        // The pid of a keeper that has ended may belong to another test's process.
+        // The pid of a supervisor that has ended may belong to another test's process.
         guard process.poll() == nil else { return }
         let worker = try? child()
         process.signal(SIGKILL)

@@ -195,7 +195,7 @@ struct HostileAgentTests {
     @Test func containerdIsServedByWayOfAnotherGateToo() async throws {
         let victim = try Victim(scratch, answers: "")
         _ = try await victim.prepare("a")
-        // All of it ends, and with the keeper the socket that containerd called.
+        // All of it ends, and with the supervisor the socket that containerd called.
         victim.gate.kill()
         let again = try RunningGate(scratch, arguments: Victim.users)
         _ = try again.connectSnapshotter()

@@ -6,7 +6,7 @@ import Testing
 
 /// systemd's part towards chunkgate: it takes descriptors with their names (sd_notify(3)) and hands them to the next
 /// process (sd_listen_fds(3)). With the real one: Tests/Packaging/try.
-final class DescriptorKeeper: Sendable {
+final class FakeDescriptorStore: Sendable {
     private let socket: PacketSocket
     private let address: String
     private let held = Monitor<[(name: String, file: File)]>([])
@@ -58,13 +58,13 @@ final class DescriptorKeeper: Sendable {
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct ServiceManagerTests {
     let scratch: ScratchDirectory
-    let manager: DescriptorKeeper
+    let manager: FakeDescriptorStore
     let image: GateImage
     let big: [UInt8]
 
     init() throws {
         scratch = try ScratchDirectory("manager")
-        manager = try DescriptorKeeper(scratch)
+        manager = try FakeDescriptorStore(scratch)
         var random = SeededGenerator(seed: 13)
         (image, big) = try GateImage.random("image", chunks: 8, using: &random, in: scratch)
     }
@@ -104,7 +104,7 @@ struct ServiceManagerTests {
 
     /// `held`: the descriptors through which reads come, groups or those of the device files.
     @Test(arguments: [("fanotify", 4), ("fuse", 2), ("loop", 2)])
-    func keeperAndWorkerKilledTogetherCostTimeAndNoBytes(_ engine: String, held: Int) throws {
+    func supervisorAndWorkerKilledTogetherCostTimeAndNoBytes(_ engine: String, held: Int) throws {
         let options = ["--engine", engine]
         var gate = try start(options)
         let client = try gate.connect()

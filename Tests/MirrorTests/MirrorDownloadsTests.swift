@@ -45,10 +45,10 @@ import Testing
         #expect(refusal(of: Descriptor(mediaType: "", digest: blob.digest, size: 1)) == "size")
         try await running.awaitUse(by: "app")
         await #expect(throws: MirrorDownloads.Refusal.self, "another repository gets no unverified bytes") {
-            try await running.awaitUse(by: "other", patience: .milliseconds(10))
+            try await running.awaitUse(by: "other", timeout: .milliseconds(10))
         }
         verified.wake()
-        try await running.awaitUse(by: "other", patience: .seconds(60))
+        try await running.awaitUse(by: "other", timeout: .seconds(60))
         #expect(try await running.bytes(from: blob.size - 1).end == blob.size)
         #expect(downloads.running(blob.digest) == nil)
     }

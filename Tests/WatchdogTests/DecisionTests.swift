@@ -45,8 +45,9 @@ import Testing
     func absence() {
         var watch = AgentWatch(limit: AgentWatch.defaultLimit)
         let steps: [(Int, Bool, AgentWatch.Condition)] = [
-            (1000, false, .away), (1179, false, .away), (1180, true, .present), (1181, false, .away),
-            (1360, false, .away), (1361, false, .absent), (9000, false, .absent), (9001, true, .present),
+            (1000, false, .unavailable), (1179, false, .unavailable), (1180, true, .present),
+            (1181, false, .unavailable),
+            (1360, false, .unavailable), (1361, false, .absent), (9000, false, .absent), (9001, true, .present),
         ]
         for (time, hasAnswered, expected) in steps {
             watch.observe(hasAnswered: hasAnswered, now: .seconds(time))
@@ -55,8 +56,8 @@ import Testing
     }
 
     @Test("only incomplete images that no container can run on are forgotten")
-    func forgetting() {
-        let plan = Forgetting(
+    func removalPlan() {
+        let plan = RemovalPlan(
             tops: ["unused": "U", "alias": "U", "used": "R", "base": "B", "stopped": "S", "complete": "C"],
             containers: [
                 .init(snapshot: "r1", mayRun: true), .init(snapshot: "r2", mayRun: false),
@@ -64,7 +65,7 @@ import Testing
                 .init(snapshot: "gone", mayRun: false),
             ], parents: ["r1": "R", "r2": "R", "R": "B", "B": "", "s1": "S", "c1": "C"],
             incomplete: ["U", "R", "B", "S"])
-        #expect(plan == Forgetting(images: ["alias", "stopped", "unused"], snapshots: ["s1"]))
+        #expect(plan == RemovalPlan(images: ["alias", "stopped", "unused"], snapshots: ["s1"]))
     }
 
     @Test("only temporary leases of an earlier containerd are released")

@@ -44,8 +44,8 @@ package struct FetchLimits: Sendable, Equatable {
     package var bytesInFlight: Int { maxRanges * (8 << 20) }
     /// The limits of a repository do not grow beyond this.
     package var maxRegistryRanges: Int = .max
-    /// Limit of ranges from one peer that are not for readers. A peer serves 12 per node (`UploadDesk.Limits.perPeer`),
-    /// which leaves two for readers.
+    /// Limit of ranges from one peer that are not for readers. A peer serves 12 per node
+    /// (`UploadAdmission.Limits.perPeer`), which leaves two for readers.
     package var maxPeerRanges: Int = 10
     /// Copies within the node.
     package var copies = 32
@@ -75,8 +75,8 @@ package struct FetchLimits: Sendable, Equatable {
     package var slowAfter = Duration.seconds(2)
     /// Pause before all repositories are asked again, with up to a quarter of jitter. It doubles, up to `registryTurn`.
     package var firstBackoff = Duration.milliseconds(100)
-    /// Time that a reader waits for one repository before the next one is asked as well. All of `OriginBook.limit` have
-    /// their turn within the deadline.
+    /// Time that a reader waits for one repository before the next one is asked as well. All of `OriginTable.limit`
+    /// have their turn within the deadline.
     package var registryTurn: Duration { min(.seconds(3), deadline / 8) }
     /// The peers' part of a reader's deadline: 10 of 25 s, so that the registry has 15 s with its retries. It does not
     /// grow with a longer deadline. Of a shorter one it is three fifths, so that peers never use up all of it.

@@ -255,7 +255,7 @@ package struct Whereabouts: Equatable, Sendable {
         /// The gate has its bytes.
         case writing
         /// The disk is full.
-        case makingRoom
+        case evicting = "makingRoom"
     }
 
     package let step: Step

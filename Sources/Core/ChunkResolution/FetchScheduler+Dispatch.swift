@@ -155,7 +155,7 @@ extension FetchScheduler {
         let chunks = source.peer == nil ? layout.comingAlong(with: run) : run
         routes[key.blob, default: BlobRoute()].noteRequest(to: source, now: now)
         if source.isParent { sharedUntil = now + Self.sharedTime }
-        if lane == .peer { for chunk in chunks { startPatience(ChunkKey(key.blob, chunk), now) } }
+        if lane == .peer { for chunk in chunks { startTimeout(ChunkKey(key.blob, chunk), now) } }
         let id = emitRange(key, states[key] ?? state, source, chunks, layout, now)
         for chunk in chunks {
             let member = ChunkKey(key.blob, chunk)

@@ -114,7 +114,7 @@ extension FetchScheduler {
         // The bytes came with a range that the chunk had left. If they are resident, the chunk is done. Any other
         // verdict does not concern its present source.
         case .queued, .waiting, .pausing, .locating, .following: guard status == .resident else { return }
-        case .makingRoom: return
+        case .evicting: return
         }
         switch status {
         case .resident:
@@ -232,14 +232,14 @@ extension FetchScheduler {
         states[key]?.refusal = isFull ? refusal : .inputOutput
         guard isFull, !state.retriedWrite else { return give(up: key, isFull ? .noSpace : .write) }
         states[key]?.retriedWrite = true
-        states[key]?.phase = .makingRoom
-        if waitingForRoom.isEmpty { out.append(.makeRoom) }
-        waitingForRoom.append(key)
+        states[key]?.phase = .evicting
+        if waitingForEviction.isEmpty { out.append(.evict) }
+        waitingForEviction.append(key)
     }
 
     mutating func noteRoom(_ made: Bool, _ now: Duration) {
         fullUntil = made ? .zero : now + limits.registryTurn
-        for key in exchange(&waitingForRoom, with: []) where states[key]?.phase == .makingRoom {
+        for key in exchange(&waitingForEviction, with: []) where states[key]?.phase == .evicting {
             if made { enqueue(key, atFront: true) } else { give(up: key, .noSpace) }
         }
     }
@@ -328,7 +328,7 @@ extension FetchScheduler {
             states[key]?.isSlow = false
             if case .fetching(let id) = state.phase { ranges[id]?.isLate = true }
             if let hedge = state.hedge { ranges[hedge.range]?.isLate = true }
-        case .locating, .queued, .waiting, .pausing, .following, .makingRoom: give(up: key, .deadline)
+        case .locating, .queued, .waiting, .pausing, .following, .evicting: give(up: key, .deadline)
         }
     }
 
@@ -347,7 +347,7 @@ extension FetchScheduler {
         }
         flights.removeAll()
         inGate.removeAll()
-        waitingForRoom.removeAll()
+        waitingForEviction.removeAll()
         copiesInFlight = 0
         slowReaders = 0
         for rank in counts.indices { counts[rank] = 0 }

@@ -15,7 +15,7 @@ extension FetchScheduler {
 
     /// Restarts the peers' time when a peer is asked, the first few times. Time spent waiting for a limit of our own
     /// does not count as theirs.
-    mutating func startPatience(_ key: ChunkKey, _ now: Duration) {
+    mutating func startTimeout(_ key: ChunkKey, _ now: Duration) {
         guard rates.isLimited, let state = states[key], state.rank != .demand, state.peerTries < limits.peerTries / 2
         else { return }
         states[key]?.peersUntil = now + limits.deadline
@@ -58,7 +58,7 @@ extension FetchScheduler {
             states[key]?.sources.removeAll { $0.peer != nil }
             enqueue(key, atFront: true)
         case .pausing: locateAgain(key)
-        case .locating, .waiting, .following, .copying, .makingRoom: break
+        case .locating, .waiting, .following, .copying, .evicting: break
         }
     }
 

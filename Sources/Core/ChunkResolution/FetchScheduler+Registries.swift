@@ -92,7 +92,7 @@ extension FetchScheduler {
             switch state.phase {
             case .waiting, .pausing: locateAgain(key)
             case .fetching(let id): noteNews(of: key, id, now)
-            case .locating, .queued, .following, .copying, .makingRoom: break
+            case .locating, .queued, .following, .copying, .evicting: break
             }
         }
     }

@@ -161,7 +161,7 @@ extension FetchScheduler {
             return
         }
         switch state.phase {
-        case .copying, .makingRoom: return
+        case .copying, .evicting: return
         case .fetching(let id):
             // If its range has ended, the gate has the chunk's own bytes already.
             guard ranges[id] != nil else { return }

@@ -69,7 +69,7 @@ extension FetchScheduler {
             promote(leader, leading, to: rank, now)
         case .fetching(let range): if rank == .demand { join(key, range, now) }
         case .pausing: locateAgain(key)
-        case .locating, .copying, .makingRoom: break
+        case .locating, .copying, .evicting: break
         }
     }
 

@@ -40,8 +40,8 @@ package struct FetchScheduler {
         case forget(BlobID)
         /// This blob has a new source: another repository, or peers.
         case newSources(BlobID)
-        /// The room requested by `makeRoom` was made, or could not be.
-        case roomMade(Bool)
+        /// The room requested by `evict` was made, or could not be.
+        case evictionEnded(Bool)
         /// The time `nextDeadline` has come.
         case tick
     }
@@ -69,8 +69,8 @@ package struct FetchScheduler {
         case outrun(NodeName, rate: Double)
         /// The blob's source is trusted again.
         case released(BlobID)
-        /// The disk is full: evict an unmounted image, then report `roomMade`.
-        case makeRoom
+        /// The disk is full: evict an unmounted image, then report `evictionEnded`.
+        case evict
     }
 
     /// The reason why a chunk could not be fetched. The raw value is a metric label.
@@ -97,7 +97,7 @@ package struct FetchScheduler {
         case following
         case copying
         case fetching(range: UInt64)
-        case makingRoom
+        case evicting
     }
 
     struct State {
@@ -216,16 +216,16 @@ package struct FetchScheduler {
     /// For each rank, the chunks that reached the head of the peers' queue while their own peer had no slot. They
     /// wait here, so that a slow peer holds up no other.
     var parked: [[NodeName: Queue]] = [[NodeName: Queue]](repeating: [:], count: FetchRank.allCases.count)
-    var origins = OriginBook()
+    var origins = OriginTable()
     var timers = TimerQueue<Timer>()
     var ranges: [UInt64: Range] = [:]
     var flights: [Digest: Flight] = [:]
     var quarantines: [BlobID: [Origin: Quarantine]] = [:]
-    var losses: LossBook = LossBook()
+    var losses: LossTable = LossTable()
     var copiesInFlight = 0
     var nextRange: UInt64 = 1
     var nextSerial: UInt64 = 1
-    var waitingForRoom: [ChunkKey] = []
+    var waitingForEviction: [ChunkKey] = []
     var counts = [Int](repeating: 0, count: FetchRank.allCases.count)
     /// The number of readers' chunks that are slow.
     var slowReaders = 0
@@ -311,7 +311,7 @@ package struct FetchScheduler {
             case .pausing: .waitingForPeers
             case .copying: .copying
             case .fetching(let range): ranges[range] == nil ? .writing : .fetching
-            case .makingRoom: .makingRoom
+            case .evicting: .evicting
             }
         var begun: Duration?
         var source = state.sources.first
@@ -356,7 +356,7 @@ package struct FetchScheduler {
         case .gateLost: dropEverything()
         case .forget(let blob): forget(blob)
         case .newSources(let blob): noteNewSources(of: blob, now)
-        case .roomMade(let made): noteRoom(made, now)
+        case .evictionEnded(let made): noteRoom(made, now)
         case .tick: break
         }
         runTimers(now)

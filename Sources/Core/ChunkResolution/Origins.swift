@@ -42,7 +42,7 @@ package struct BlobOrigin: Equatable, Sendable {
 /// repository answers. The confirmed ones begin with those that have not failed since they last gave something. Among
 /// equals, stores come first, and repositories that give only the whole blob last. Then the order is: repositories of
 /// mounted images, those that have the image itself, the one that gave something last, the newest.
-struct OriginBook {
+struct OriginTable {
     private struct Record {
         var worked: Duration?
         /// The last failure since it last worked.

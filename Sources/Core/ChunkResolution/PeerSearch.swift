@@ -63,7 +63,7 @@ package struct PeerSearch: Sendable {
     /// Nodes that the root of a piece's tree asks before the origin. Any may have begun before it knew of the root.
     private static let childrenAsked: Int = 8
     /// For so long, a search for a piece asks a holder again that was busy or has failed, before it gives up.
-    private static let holderPatience: Duration = .seconds(3)
+    private static let holderTimeout: Duration = .seconds(3)
     private static let pause: Duration = .milliseconds(200)
     /// Stale holders of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
     /// their records remain for a few seconds, and hide the few that still have its layers.
@@ -168,7 +168,7 @@ package struct PeerSearch: Sendable {
         if childrenLeft > 0, let child = index.rendezvous(item.blob, segment: item.segment, where: isFree).first {
             return (child, .child)
         }
-        if kind == .piece, round == .first, time - timeLeft < Self.holderPatience {
+        if kind == .piece, round == .first, time - timeLeft < Self.holderTimeout {
             return holder(where: isOpen).map { ($0, .holder) }
         }
         guard round == .last || kind == .document else { return nil }

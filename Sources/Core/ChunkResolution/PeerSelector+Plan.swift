@@ -119,10 +119,10 @@ extension PeerSelector {
         func end(_ name: NodeName) -> Duration? {
             guard let record = peers[name], !record.isQuarantined(now), now >= record.tricklesUntil else { return nil }
             if now < record.backOffUntil {
-                if isInDoubt(name, now: now) { return now + limits.minBusy }
+                if isSuspect(name, now: now) { return now + limits.minBusy }
                 return record.backOffSpan <= limits.firstBackOff ? record.backOffUntil : nil
             }
-            return isProven(name) ? known.endOfBusy(name, patience: limits.busyPatience, now) : nil
+            return isProven(name) ? known.endOfBusy(name, timeout: limits.busyPatience, now) : nil
         }
         let holders: [ContentIndex.Holder] = index.holders(
             ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: { end($0) != nil })

@@ -22,7 +22,7 @@ extension PeerSelector {
     /// Time limit of each of a probe's two requests.
     package static let probeTime: Duration = .seconds(3)
     /// For so long after a timeout, chunks without a reader wait for the first probe.
-    private static let doubtTime: Duration = .seconds(1)
+    private static let suspectTime: Duration = .seconds(1)
     private static let longestProbePause: Duration = .seconds(30)
     private static let maxProbed: Int = 64
 
@@ -62,9 +62,9 @@ extension PeerSelector {
     package func failsProbes(_ peer: NodeName) -> Bool { probes[peer]?.failures ?? 0 > 0 }
 
     /// Whether the peer is in backoff, but a probe may end that in a moment.
-    func isInDoubt(_ peer: NodeName, now: Duration) -> Bool {
+    func isSuspect(_ peer: NodeName, now: Duration) -> Bool {
         guard let probing: Probing = probes[peer] else { return false }
-        return probing.failures == 0 && now - probing.began < Self.doubtTime && mayHaveLostConnection(peer)
+        return probing.failures == 0 && now - probing.began < Self.suspectTime && mayHaveLostConnection(peer)
     }
 
     /// A peer that has never delivered, or fails again, may answer probes and nothing else.

@@ -99,7 +99,7 @@ package struct PeerSelector: Sendable {
         /// `holders`.
         case busy(retryAfter: Duration, holders: [NodeName])
         /// The peer is alive but accepted no connection, because too many others connect to it.
-        case crowded
+        case peerOverloaded
         /// The peer refuses to serve this node (403).
         case refused
         /// The peer could not be reached, or the connection broke.
@@ -207,7 +207,7 @@ package struct PeerSelector: Sendable {
             note(blob, segment, now) { notes in
                 for holder in others.reversed() { notes.noteHint(holder, until: now + limits.passedFor) }
             }
-        case .crowded:
+        case .peerOverloaded:
             // The peer keeps its place in the tree. The node with the next score would ask the registry for bytes that
             // this peer will soon give.
             let wish = limits.minBusy * Double.random(in: 0.5..<1.5, using: &random)

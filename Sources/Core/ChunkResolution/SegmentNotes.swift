@@ -90,9 +90,9 @@ struct SegmentNotes: Sendable {
         !isBusy(peer, now) && !absent.contains { $0.peer == peer && now < $0.until }
     }
 
-    /// The end of a peer's pause, if it has been busy for less than `patience`.
-    func endOfBusy(_ peer: NodeName, patience: Duration, _ now: Duration) -> Duration? {
-        busy.first { $0.peer == peer && now < $0.until && now - $0.since < patience }?.until
+    /// The end of a peer's pause, if it has been busy for less than `timeout`.
+    func endOfBusy(_ peer: NodeName, timeout: Duration, _ now: Duration) -> Duration? {
+        busy.first { $0.peer == peer && now < $0.until && now - $0.since < timeout }?.until
     }
 
     /// The time when the first of the busy peers is free again.

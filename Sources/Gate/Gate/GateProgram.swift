@@ -3,7 +3,7 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// chunkgate's two programs in one binary: the keeper (parent) and the worker (child).
+/// chunkgate's two programs in one binary: the supervisor (parent) and the worker (child).
 package enum GateProgram {
     private enum ExitStatus {
         static let failed: Int32 = 1
@@ -22,8 +22,8 @@ package enum GateProgram {
         Libcrypto.ignoreHostConfiguration()
         let arguments = Array(arguments.dropFirst())
         var environment = Environment.all
-        if let version = environment[KeeperProtocol.variable] {
-            return work(arguments, environment, keeperVersion: Int(version) ?? 1)
+        if let version = environment[SupervisorProtocol.variable] {
+            return work(arguments, environment, supervisorVersion: Int(version) ?? 1)
         }
         var options: GateOptions
         switch GateOptions.parse(arguments, environment: environment) {
@@ -35,8 +35,8 @@ package enum GateProgram {
             return 0
         case .usage(let message):
             complain("\(message). See chunkgate --help")
-            // Readers may wait for the groups that an earlier keeper left with the service manager, so this keeper must
-            // start.
+            // Readers may wait for the groups that an earlier supervisor left with the service manager, so this
+            // supervisor must start.
             guard ServiceManager.hasHandedOver(environment) else { return ExitStatus.usage }
             options = GateOptions.parseLeniently(arguments, environment: environment).options
         case .run(let read): options = read
@@ -57,24 +57,24 @@ package enum GateProgram {
 
     // MARK: Worker
 
-    /// Runs a worker. It never returns 0 or 2 by accident, since keepers of earlier releases would end then, and the
-    /// groups with them.
+    /// Runs a worker. It never returns 0 or 2 by accident, since supervisors of earlier releases would end then, and
+    /// the groups with them.
     private static func work(
-        _ arguments: [String], _ environment: [String: String], keeperVersion: Int
+        _ arguments: [String], _ environment: [String: String], supervisorVersion: Int
     ) -> Int32 {
         var (options, refused) = GateOptions.parseLeniently(arguments, environment: environment)
         options.stateDirectory = Directory.resolved(options.stateDirectory)
-        // The keeper may be of another release. Its options that this release does not know are ignored.
+        // The supervisor may be of another release. Its options that this release does not know are ignored.
         for message in refused { complain("\(message): ignored") }
         do {
-            return try Worker.run(options, keeperVersion: keeperVersion)
+            return try Worker.run(options, supervisorVersion: supervisorVersion)
         } catch {
             complain("\(error)")
             return ExitStatus.failed
         }
     }
 
-    // MARK: Keeper
+    // MARK: Supervisor
 
     private static func keep(
         _ options: GateOptions, _ environment: [String: String]
@@ -92,8 +92,8 @@ package enum GateProgram {
         let manager = try ServiceManager(environment: environment)
         let lock: File?
         do throws(SystemError) { lock = try StateLock.take(options.stateDirectory) } catch {
-            // With the groups of an earlier keeper, this is the only gate of its unit. So it goes on without the lock
-            // if the disk has failed since.
+            // With the groups of an earlier supervisor, this is the only gate of its unit. So it goes on without the
+            // lock if the disk has failed since.
             guard ServiceManager.hasHandedOver(environment), error.errno != EBUSY else { throw error }
             complain("\(error)")
             lock = nil
@@ -109,13 +109,13 @@ package enum GateProgram {
                 .warning, "keeper: its program is not locked in memory: raise LimitMEMLOCK= of the unit",
                 ["error": "\(error)"])
         }
-        var keeper = Keeper(
+        var supervisor = GateSupervisor(
             stateDirectory: options.stateDirectory, kept: KeptFiles(manager, lock: lock),
             starter: try WorkerStarter(environment: workerEnvironment(environment)),
             denyAfterMilliseconds: options.agentAwayDeadlineMilliseconds,
             signals: try Signals(blocking: [SIGTERM, SIGINT, SIGHUP, SIGCHLD]), log: log)
         defer { log.flush() }
-        return keeper.run()
+        return supervisor.run()
     }
 
     /// The environment of a worker. It gets all options as variables, even those that were given as flags. It gets
@@ -124,7 +124,7 @@ package enum GateProgram {
         var environment = own.filter { name, _ in
             !name.hasPrefix("LISTEN_") && !name.hasPrefix("OPENSSL_") && name != "NOTIFY_SOCKET"
         }
-        environment[KeeperProtocol.variable] = "\(KeeperProtocol.version)"
+        environment[SupervisorProtocol.variable] = "\(SupervisorProtocol.version)"
         return environment
     }
 

@@ -187,14 +187,14 @@ package struct AgentCommand: ParsableCommand {
         return ({ try await task.value }, { task.cancel() })
     }
 
-    private static let patience = Duration.seconds(10)
+    private static let timeout = Duration.seconds(10)
 
     /// Waits for chunkd's directory, which chunkgate makes for chunkd's user when it starts. Returns false when chunkd
     /// is told to stop meanwhile.
     private static func isThere(
         _ directory: String, _ signals: borrowing Signals, _ reload: AsyncStream<Void>.Continuation
     ) throws -> Bool {
-        let end = ContinuousClock.now + patience
+        let end = ContinuousClock.now + timeout
         while true {
             do throws(SystemError) {
                 try Directory.create(directory, mode: 0o700)

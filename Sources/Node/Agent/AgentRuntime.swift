@@ -51,7 +51,7 @@ package final class AgentRuntime: Sendable {
     private let settings: AgentSettings
     let images: ImageService
     let gate: GateClient
-    private let pipeline: FetchPipeline = FetchPipeline()
+    private let fetchQueue: FetchEventQueue = FetchEventQueue()
     let registry: RegistryClient
     private let decoders: DecodePool
     let disk: WorkQueue
@@ -72,7 +72,7 @@ package final class AgentRuntime: Sendable {
     /// Nil unless the Hub's clients are served.
     private let hubServer: HubServer?
     private let preheater: Preheater
-    private let ports: PortKeeper
+    private let ports: PortRetainer
     private let services: ClusterServices
     private let startup: NodeStartup
     private let stopping: (stream: AsyncStream<Never>, continuation: AsyncStream<Never>.Continuation) =
@@ -100,16 +100,16 @@ package final class AgentRuntime: Sendable {
         let budget = SpaceBudget(directory: directory)
         registry = RegistryClient(
             configuration: configuration.registry, budget: budget, observer: metrics.observe)
-        let pipeline = self.pipeline
+        let fetchQueue = self.fetchQueue
         let spans = SpanRecorder()
-        gate = try GateClient(path: settings.gateSocket, arena: arena, pipeline: pipeline, logger: logger)
+        gate = try GateClient(path: settings.gateSocket, arena: arena, fetchQueue: fetchQueue, logger: logger)
         // These metrics are on the metrics page even when cluster or mirror is off.
         let (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         cluster =
             settings.cluster.isEnabled
             ? try ClusterNode(
                 ClusterNode.Dependencies(
-                    settings: settings.cluster, pipeline: pipeline, gate: gate, metrics: metrics,
+                    settings: settings.cluster, fetchQueue: fetchQueue, gate: gate, metrics: metrics,
                     clusterMetrics: clusterMetrics, logger: logger, disk: disk, spans: spans),
                 advertise: try Self.advertised(settings.cluster), enrolledName: enrolledName) : nil
         let sharing = SharingPolicy(
@@ -141,19 +141,19 @@ package final class AgentRuntime: Sendable {
                 kept: kept)
         }
         let puller: LayerPuller = LayerPuller(
-            registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, pipeline: pipeline,
+            registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, fetchQueue: fetchQueue,
             logger: logger)
-        let parts: ImageDependencies = ImageDependencies(
-            registry: registry, gate: gate, pipeline: pipeline, catalogue: catalogue, content: content, disk: disk,
+        let dependencies: ImageDependencies = ImageDependencies(
+            registry: registry, gate: gate, fetchQueue: fetchQueue, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster, publicManifests: publicManifests)
-        if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: parts)) }
+        if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: dependencies)) }
         if let indexer, let exchange {
-            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: parts)
+            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: dependencies)
         } else {
             indexOffers = nil
         }
         let indexes: IndexSources = IndexSources(
-            parts, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository),
+            dependencies, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository),
             onMissingIndex: { indexRequests?.ask($0) })
         mirror =
             settings.mirror.enabled
@@ -164,9 +164,9 @@ package final class AgentRuntime: Sendable {
                 outages: publicManifests.map {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
                 },
-                slots: puller.mirrorSlots, limit: { [pipeline] in try await pipeline.pay($0) }) : nil
+                slots: puller.mirrorSlots, limit: { [fetchQueue] in try await fetchQueue.pay($0) }) : nil
         images = ImageService(
-            parts, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
+            dependencies, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
             budget: budget, shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         mirror?.onPull { [registry, pulls = images.pulls] pull in
@@ -176,12 +176,12 @@ package final class AgentRuntime: Sendable {
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
         hubServer = settings.hub.listen.map { [images] in HubServer($0, images) }
-        ports = PortKeeper(
+        ports = PortRetainer(
             [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort, hubServer?.servedPort].compactMap { $0 },
             gate: gate, logger: logger)
         scrubber =
             settings.scrub.enabled
-            ? Scrubber(settings.scrub, file: directory + "/scrub", parts, images: images.sync) : nil
+            ? Scrubber(settings.scrub, file: directory + "/scrub", dependencies, images: images.sync) : nil
         let sources: SourceTable = try SourceTable(
             configuration, registry: registry, peers: cluster?.chunks, layers: layers, work: layerWork,
             auditor: images.auditor)
@@ -190,7 +190,7 @@ package final class AgentRuntime: Sendable {
             spans: spans, services: services)
         try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
             FetchEngine(
-                fetching, pipeline: pipeline, sources: sources, catalogue: catalogue, arena: arena,
+                fetching, fetchQueue: fetchQueue, sources: sources, catalogue: catalogue, arena: arena,
                 decoders: decoders, spans: spans, metrics: metrics, logger: logger
             ).run()
         }.detach()
@@ -269,7 +269,7 @@ package final class AgentRuntime: Sendable {
                     background.addTask { await self.startup.run() }
                     background.addTask { await self.services.followRemovals() }
                     background.addTask {
-                        await self.images.parts.publicManifests?.reviewEarlierRecords(with: self.registry)
+                        await self.images.dependencies.publicManifests?.reviewEarlierRecords(with: self.registry)
                     }
                     for await _ in self.stopping.stream {}
                     background.cancelAll()
@@ -292,7 +292,7 @@ package final class AgentRuntime: Sendable {
         let settings = configuration.settings
         registry.reconfigure(configuration.registry)
         mirror?.reconfigure(configuration.registry)
-        pipeline.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
+        fetchQueue.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
         await images.take(settings)
         await preheater.reload(settings)
         service.bandwidth.reload(settings, changedFrom: old)
@@ -314,7 +314,7 @@ package final class AgentRuntime: Sendable {
     private func announceLosses() async {
         let (directory, events) = (settings.stateDirectory + "/agent", metrics.events)
         repeat {
-            await images.parts.disk.run { LossReports.announce(from: directory, to: events) }
+            await images.dependencies.disk.run { LossReports.announce(from: directory, to: events) }
         } while (try? await Task.sleep(for: .seconds(10))) != nil
     }
 
@@ -326,7 +326,7 @@ package final class AgentRuntime: Sendable {
             await images.maintain()
             await forgetUnneededCredentials()
             guard .now >= nextTrim else { continue }
-            await images.parts.disk.run { Heap.trim() }
+            await images.dependencies.disk.run { Heap.trim() }
             nextTrim = .now + Self.trimInterval
         }
     }
@@ -353,7 +353,7 @@ package final class AgentRuntime: Sendable {
         await cluster?.leave()
         await cluster?.stop()
         gate.stop()
-        pipeline.post(.stop)
+        fetchQueue.post(.stop)
         await registry.shutDown()
         decoders.stop()
         disk.stop()

@@ -19,7 +19,7 @@ final class IndexerHTTP: IndexerConnection {
     /// Time after a failure for which pulls do without the indexer, so that one pull waits for it only once.
     private static let failurePause: Duration = .seconds(10)
     /// Pause before another handshake when the indexer has too many at once.
-    private static let crowdedPause: Duration = .milliseconds(400)
+    private static let overloadPause: Duration = .milliseconds(400)
 
     private let address: PeerAddress
     private let http: PeerHTTP
@@ -44,7 +44,7 @@ final class IndexerHTTP: IndexerConnection {
         call.priority = isUrgent ? .onDemand : .bulk
         while true {
             let name: NodeName? = state.withLock { $0.name }
-            let left: Duration = max(end - .now, Self.crowdedPause)
+            let left: Duration = max(end - .now, Self.overloadPause)
             call.timeouts = PeerHTTP.timeouts(firstByte: left, total: left)
             do throws(PeerError) {
                 let (found, result): (NodeName, TransferResult) = try await perform(call, name, limit: limit)
@@ -54,8 +54,8 @@ final class IndexerHTTP: IndexerConnection {
                 // After a restart of the indexer, an idle connection is broken, and its name may have changed.
                 if [.broken, .untrusted].contains(error.code), name != nil, .now < end {
                     state.withLock { $0.name = nil }
-                } else if error.code == .crowded, .now + Self.crowdedPause < end {
-                    try await Task.sleep(for: Self.crowdedPause * Double.random(in: 0.5...1))
+                } else if error.code == .peerOverloaded, .now + Self.overloadPause < end {
+                    try await Task.sleep(for: Self.overloadPause * Double.random(in: 0.5...1))
                 } else {
                     if isUrgent, ![.cancelled, .noIdentity].contains(error.code) {
                         state.withLock { $0.unavailableUntil = .now + Self.failurePause }

@@ -10,7 +10,7 @@ struct JoinWait {
     /// Members arrive in rounds of 50 ms, and the trackers of a blob follow from the whole list.
     static let quietTime: Duration = .milliseconds(200)
     /// Limit of the wait for a first peer, which is at least five attempts, and again of the wait for a quiet moment.
-    static let patience: Duration = .seconds(5)
+    static let timeout: Duration = .seconds(5)
 
     private var members = 1
     private var lastChange: Duration = .zero
@@ -20,8 +20,8 @@ struct JoinWait {
     mutating func isOver(members count: Int, now: Duration) -> Bool {
         if count != members { (members, lastChange) = (count, now) }
         if count > 1, joined == nil { joined = now }
-        guard let joined else { return now >= Self.patience }
-        return now - lastChange >= Self.quietTime || now - joined >= Self.patience
+        guard let joined else { return now >= Self.timeout }
+        return now - lastChange >= Self.quietTime || now - joined >= Self.timeout
     }
 }
 

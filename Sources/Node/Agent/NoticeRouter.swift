@@ -12,13 +12,13 @@ struct NoticeRouter: Sendable {
     let images: ImageService
     let status: NodeStatus
     let registry: RegistryClient
-    let ports: PortKeeper
+    let ports: PortRetainer
     let gateSocket: String
 
     /// Keeps the images in step with the gate's connections. Notices are handled one after the other.
     func followGate() async throws {
-        let metrics: AgentMetrics = images.parts.metrics
-        for await notice in images.parts.gate.notices {
+        let metrics: AgentMetrics = images.dependencies.metrics
+        for await notice in images.dependencies.gate.notices {
             switch notice {
             case .up(let connection, let gap):
                 metrics.gateConnected.set(1)
@@ -26,7 +26,7 @@ struct NoticeRouter: Sendable {
                 status.integrityGap.withLock { $0 = gap }
                 if gap {
                     metrics.events.note(.integrityGap, "images", "chunkgate stopped while they were mounted")
-                    images.parts.logger.critical(
+                    images.dependencies.logger.critical(
                         "chunkgate stopped while images were mounted: see docs/operate/troubleshooting.md")
                 }
                 await ports.update()
@@ -45,11 +45,14 @@ struct NoticeRouter: Sendable {
 
     /// Resolves the fetch engine's notices. Each has its own task, since it may have to wait for the gate or a registry.
     func answerEngine() async {
-        let pipeline: FetchPipeline = images.parts.pipeline
-        for await notice in pipeline.notices {
+        let fetchQueue: FetchEventQueue = images.dependencies.fetchQueue
+        for await notice in fetchQueue.notices {
             switch notice {
             case .diskFull:
-                Task { pipeline.post(.roomMade(registry.dropTemporaryCopies() ? true : await images.space.makeRoom())) }
+                Task {
+                    fetchQueue.post(
+                        .evictionEnded(registry.dropTemporaryCopies() ? true : await images.space.makeRoom()))
+                }
             case .unattached(let handle): Task { await images.sync.takeImage(withHandle: handle) }
             case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
             }

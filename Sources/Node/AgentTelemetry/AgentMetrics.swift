@@ -32,7 +32,7 @@ package final class AgentMetrics: Sendable {
     let gate: [GateProtocol.Counter: Counter]
     let gateGauges: [GateProtocol.Counter: Gauge]
     package let evictedBytes: Counter
-    package let diskShort: Gauge
+    package let diskLow: Gauge
     package let preheatImages: MetricFamily<Gauge>
     package let preheatListInvalid: Gauge
     package let strandedImages: Gauge
@@ -111,7 +111,7 @@ package final class AgentMetrics: Sendable {
             "chunkd_pending_chunks", "Requested chunks that are still pending.",
             labels: [MetricLabel("rank", values: ["demand", "speculative"])])
         evictedBytes = registry.counter("chunkd_evicted_bytes_total", "Bytes freed by removing unmounted images.")
-        diskShort = registry.gauge(
+        diskLow = registry.gauge(
             "chunkd_disk_short", "1 while free disk space is below the minimum and no image can be evicted.")
         preheatImages = registry.gauges(
             "chunkd_preheat_images", "Images that the preheat list selects for this node, by state.",

@@ -8,7 +8,7 @@ import LinuxSystem
 struct ChartTest: Sendable {
     /// A large cluster is sampled.
     private static let maxAgents: Int = 50
-    private static let patience: Duration = .seconds(180)
+    private static let timeout: Duration = .seconds(180)
 
     private let pod: PodEnvironment
     private let service: String
@@ -32,7 +32,7 @@ struct ChartTest: Sendable {
             say("ok: containerd runs this pod on chunkd's snapshots")
         }
         let hasPeers = pod["PEERS"] == "true"
-        let end = ContinuousClock.now + Self.patience
+        let end = ContinuousClock.now + Self.timeout
         while true {
             let agents = Self.addresses(of: service)
             let found = await Array(agents.prefix(Self.maxAgents)).concurrentMap {

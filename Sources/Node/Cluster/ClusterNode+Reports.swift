@@ -17,13 +17,13 @@ extension ClusterNode {
         var summaries: [PeerSummary] = state.membership.members.map { summary($0, state, time) }
         for index in summaries.indices { summaries[index].problem = reasons[summaries[index].name] }
         return PeersReply(
-            enabled: true, node: own.text, trustDomain: parts.settings.trustDomain,
+            enabled: true, node: own.text, trustDomain: dependencies.settings.trustDomain,
             certificateExpires: store.current?.notAfter, peers: summaries,
             problems: problems() + PeerDiagnosis.abridged(others))
     }
 
     /// The number of names on the deny list in use; nil without a list.
-    package var deniedCount: Int? { parts.settings.denyFile.isEmpty ? nil : store.current?.denied.count }
+    package var deniedCount: Int? { dependencies.settings.denyFile.isEmpty ? nil : store.current?.denied.count }
 
     /// The size of the content index: number of blobs, and bytes of memory.
     package var indexSize: (blobs: UInt64, bytes: UInt64) {
@@ -44,7 +44,7 @@ extension ClusterNode {
         (summary.sentBytes, summary.sentChunkBytes) = (sent.all, sent.chunks)
         summary.receivedBytes = received.reduce(0) { $0 + $1.all }
         summary.receivedChunkBytes = received.reduce(UInt64(0)) { $0 + $1.chunks }
-        summary.identity = "spiffe://\(parts.settings.trustDomain)/chunkd/node/\(name)"
+        summary.identity = "spiffe://\(dependencies.settings.trustDomain)/chunkd/node/\(name)"
         if let status = state.selector.status(of: name, now: time) {
             summary.requests = status.requests
             summary.failures = status.failed
@@ -92,7 +92,7 @@ extension ClusterNode {
             ExplainedHolder(
                 node: name.text, zone: state.membership.member(name)?.record.zone ?? "", state: "\(record.state)",
                 likelihood: record.probability(ofChunk: chunk, of: swarm.count),
-                passedOver: Self.passedOver(name, state, time))
+                skipped: Self.skipped(name, state, time))
         }
         if swarm.isResident(chunk) {
             reply.sources.append(ExplainedSource("disk", why: "it is resident: reads do not block"))
@@ -106,7 +106,7 @@ extension ClusterNode {
         reply.sources += (plan.first?.lastResort ?? []).map { Self.why($0, segment, standings, state) }
     }
 
-    private static func passedOver(_ name: NodeName, _ state: ClusterState, _ now: Duration) -> String? {
+    private static func skipped(_ name: NodeName, _ state: ClusterState, _ now: Duration) -> String? {
         guard let status = state.selector.status(of: name, now: now) else { return nil }
         if let reason = status.quarantineReason { return "quarantined: \(reason)" }
         return status.backOff.map { "\(status.failed) failures, for \(Int($0 / .seconds(1)) + 1) s" }

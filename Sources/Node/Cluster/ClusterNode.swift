@@ -37,7 +37,7 @@ package final class ClusterNode: Sendable {
     /// The parts that a node uses.
     package struct Dependencies: Sendable {
         let settings: AgentSettings.Cluster
-        let pipeline: FetchPipeline
+        let fetchQueue: FetchEventQueue
         let gate: GateClient
         let metrics: AgentMetrics
         let clusterMetrics: ClusterMetrics
@@ -47,11 +47,11 @@ package final class ClusterNode: Sendable {
         let spans: SpanRecorder
 
         package init(
-            settings: AgentSettings.Cluster, pipeline: FetchPipeline, gate: GateClient, metrics: AgentMetrics,
+            settings: AgentSettings.Cluster, fetchQueue: FetchEventQueue, gate: GateClient, metrics: AgentMetrics,
             clusterMetrics: ClusterMetrics, logger: Logger, disk: WorkQueue, spans: SpanRecorder
         ) {
             self.settings = settings
-            self.pipeline = pipeline
+            self.fetchQueue = fetchQueue
             self.gate = gate
             self.metrics = metrics
             self.clusterMetrics = clusterMetrics
@@ -70,7 +70,7 @@ package final class ClusterNode: Sendable {
     /// Interval for dropping old records from the index.
     static let sweepInterval = Duration.seconds(60)
 
-    let parts: Dependencies
+    let dependencies: Dependencies
     private let listen: AgentSettings.ListenAddress
     /// Why the certificate cannot be obtained or renewed; nil if it can, or if there is no issuer.
     package let issuerProblem: Mutex<String?> = Mutex(nil)
@@ -101,13 +101,13 @@ package final class ClusterNode: Sendable {
     /// Loads certificates and makes this node's record. Blocks on file I/O. Without usable files, the node neither
     /// contacts nor serves peers until they arrive.
     /// - Parameter enrolledName: the name that a certificate from the issuer will have.
-    package init(_ parts: Dependencies, advertise: PeerAddress, enrolledName: NodeName? = nil) throws {
-        self.parts = parts
-        let settings = parts.settings
+    package init(_ dependencies: Dependencies, advertise: PeerAddress, enrolledName: NodeName? = nil) throws {
+        self.dependencies = dependencies
+        let settings = dependencies.settings
         guard let domain = TrustDomain(settings.trustDomain) else {
             throw AgentError(.cluster, "cluster.trustDomain: \"\(settings.trustDomain)\" is not a trust domain")
         }
-        let observer = Self.observer(parts)
+        let observer = Self.observer(dependencies)
         store = IdentityStore(
             files: IdentityFiles(settings), trustDomain: domain, startsOutOfTime: true,
             enrolledName: enrolledName, observer: observer)
@@ -119,8 +119,8 @@ package final class ClusterNode: Sendable {
         listen = settings.listen.accepting(advertise)
         advertised = Mutex(AdvertisedAddress(advertise, settings))
         zone = Mutex(settings.zone)
-        parts.clusterMetrics.zone[settings.zone].set(1)
-        port = ServedPort(.peers, listen, parts.metrics, parts.logger)
+        dependencies.clusterMetrics.zone[settings.zone].set(1)
+        port = ServedPort(.peers, listen, dependencies.metrics, dependencies.logger)
         let boot = UInt64(max(0, WallClock.seconds * 1000))
         guard
             let bare = NodeRecord(
@@ -129,13 +129,15 @@ package final class ClusterNode: Sendable {
         else { throw AgentError(.cluster, "cluster.zone or cluster.advertise is too long") }
         // Without a certificate nothing is sent. The record is signed when one arrives.
         let record: NodeRecord = store.current == nil ? bare : try RecordSigner(store).signed(bare)
-        view = ClusterView(record, metrics: parts.metrics, clusterMetrics: parts.clusterMetrics, logger: parts.logger)
+        view = ClusterView(
+            record, metrics: dependencies.metrics, clusterMetrics: dependencies.clusterMetrics,
+            logger: dependencies.logger)
         let makeClient: () -> PeerClient = { [store, view] in
             PeerClient(
                 store: store, observer: observer,
                 onReceived: { bytes, peer in
-                    parts.clusterMetrics.receivedWireBytes.increment(by: bytes)
-                    if view.isInOtherZone(peer) { parts.clusterMetrics.crossZoneBytes.increment(by: bytes) }
+                    dependencies.clusterMetrics.receivedWireBytes.increment(by: bytes)
+                    if view.isInOtherZone(peer) { dependencies.clusterMetrics.crossZoneBytes.increment(by: bytes) }
                 },
                 onTimeout: { view.noteTimeout(of: $0) })
         }
@@ -149,13 +151,14 @@ package final class ClusterNode: Sendable {
         trackers = Trackers(view, client: client, gossip: gossip)
         deltas = DeltaPlans(view, blobs: blobs)
         leads = RolloutLeads(view, trackers: trackers)
-        chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: parts.gate)
+        chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: dependencies.gate)
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
         transfers = PartTransfers(view, client: makeClient(), urgentClient: client)
         partTable = PartTable(view, trackers: trackers)
-        let complaints = ChunkComplaints(view: view, blobs: blobs, pipeline: parts.pipeline, gate: parts.gate)
+        let complaints = ChunkComplaints(
+            view: view, blobs: blobs, fetchQueue: dependencies.fetchQueue, gate: dependencies.gate)
         images = ImageSharing(
             view, transfers: transfers, trackers: trackers, blobs: blobs, partTable: partTable, complaints: complaints,
             metadata: metadata,
@@ -163,7 +166,7 @@ package final class ClusterNode: Sendable {
         responder = PeerResponder(
             view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, partTable: partTable,
             complaints: complaints,
-            parts: parts)
+            dependencies: dependencies)
         // Weak, because it refers to the trackers.
         let refresh: @Sendable ([WireID]) -> Void = { [blobs, weak partTable] ids in
             blobs.publish(ids)
@@ -223,14 +226,14 @@ package final class ClusterNode: Sendable {
     /// Moves this node to a zone that was unknown at its start. A name that is too long is ignored.
     package func setZone(_ name: String) {
         guard name.utf8.count <= MembershipLimits.maxZoneBytes else { return }
-        parts.clusterMetrics.zone[zone.withLock { exchange(&$0, with: name) }].set(0)
-        parts.clusterMetrics.zone[name].set(1)
+        dependencies.clusterMetrics.zone[zone.withLock { exchange(&$0, with: name) }].set(0)
+        dependencies.clusterMetrics.zone[name].set(1)
         view.state.withLock { [now = view.now] in _ = $0.index.setMember(own, zone: name, now: now) }
         checkRecord()
     }
 
-    private static func observer(_ parts: Dependencies) -> PeerTransportObserver {
-        let (metrics, clusterMetrics, logger) = (parts.metrics, parts.clusterMetrics, parts.logger)
+    private static func observer(_ dependencies: Dependencies) -> PeerTransportObserver {
+        let (metrics, clusterMetrics, logger) = (dependencies.metrics, dependencies.clusterMetrics, dependencies.logger)
         return { event in
             switch event {
             case .refused(.noIdentity, _, _, _):
@@ -268,7 +271,7 @@ package final class ClusterNode: Sendable {
 
     /// Also records why clients could not connect.
     private func serverObserver() -> PeerTransportObserver {
-        let common: PeerTransportObserver = Self.observer(parts)
+        let common: PeerTransportObserver = Self.observer(dependencies)
         return { [view] event in
             common(event)
             guard case .refused(let reason, _, let host, let detail) = event else { return }
@@ -285,12 +288,12 @@ package final class ClusterNode: Sendable {
     {
         // These threads only wait for the disk, which is fastest with several requests at once.
         let disk: WorkQueue = try WorkQueue("peer-disk", threads: max(8, Processors.usable))
-        let uploads = UploadThrottle(Self.uploadLimits(parts.settings), loop: group.next())
+        let uploads = UploadThrottle(Self.uploadLimits(dependencies.settings), loop: group.next())
         let exchange = PeerExchangeServer(
             PeerExchangeServer.Dependencies(
                 chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder),
             uploads: uploads,
-            disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = parts.spans] in spans.spanID() },
+            disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = dependencies.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })
         gossip.exchange.withLock { $0 = exchange }
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)
@@ -303,8 +306,9 @@ package final class ClusterNode: Sendable {
         }
         try gossip.start()
         try seeds.start()
-        parts.logger.info(
-            "serving peers", metadata: ["node": "\(own)", "address": "\(listen)", "zone": "\(parts.settings.zone)"])
+        dependencies.logger.info(
+            "serving peers",
+            metadata: ["node": "\(own)", "address": "\(listen)", "zone": "\(dependencies.settings.zone)"])
     }
 
     /// Runs the periodic tasks. Returns when cancelled. Each task has a loop of its own, so that a disk or a peer that
@@ -342,7 +346,7 @@ package final class ClusterNode: Sendable {
     /// allowed.
     private func checkIdentity() async {
         view.clockSteps.withLock { $0.note(unixSeconds: WallClock.seconds, now: view.now) }
-        await parts.disk.run { [store] in store.tick() }
+        await dependencies.disk.run { [store] in store.tick() }
         server.withLock { $0 }?.tick()
         // The server gets the addresses of members, so that strangers cannot keep members out.
         let addresses = view.state.withLock { $0.membership.addresses }
@@ -361,7 +365,7 @@ package final class ClusterNode: Sendable {
         let zone = zone.withLock { $0 }
         guard record.address != address || record.zone != zone, !record.hasLeft, store.current != nil else { return }
         if record.address != address {
-            parts.logger.notice(
+            dependencies.logger.notice(
                 "advertising a new address", metadata: ["address": "\(address)", "previous": "\(record.address)"])
         }
         gossip.post(.update(address: address, zone: zone, version: record.version))

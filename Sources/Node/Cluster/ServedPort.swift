@@ -88,8 +88,8 @@ package final class ServedPort: Sendable {
             metrics.serving.listening[name.rawValue].set(1)
             state.withLock { $0.failure = nil }
             reserve(channel)
-            let wasAway: Bool = isTold.exchange(false, ordering: .relaxed)
-            if wasAway { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
+            let wasUnavailable: Bool = isTold.exchange(false, ordering: .relaxed)
+            if wasUnavailable { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel
         } catch {
             metrics.serving.listenErrors[name.rawValue].increment()

@@ -14,14 +14,14 @@ package final class ControlClient: Sendable {
     private static let turnPause = Duration.milliseconds(200)
 
     private let socketPath: String
-    private let patience: Duration
+    private let timeout: Duration
     private let transfer: TransferClient
 
-    /// `patience` is how long a call waits for a connection when all of chunkd's connections are taken. This happens
+    /// `timeout` is how long a call waits for a connection when all of chunkd's connections are taken. This happens
     /// while a starting node mounts all its images.
-    package init(socketPath: String, patience: Duration = .seconds(60)) {
+    package init(socketPath: String, timeout: Duration = .seconds(60)) {
         self.socketPath = socketPath
-        self.patience = patience
+        self.timeout = timeout
         transfer = TransferClient()
     }
 
@@ -168,7 +168,7 @@ package final class ControlClient: Sendable {
             timeouts: TransferTimeouts(
                 connect: .seconds(5), firstByte: .seconds(isBrief ? 30 : 600), progressWindow: .seconds(600),
                 progressBytes: 1))
-        let end = ContinuousClock.now + patience
+        let end = ContinuousClock.now + timeout
         while true {
             let result: TransferResult
             do throws(TransferError) { result = try await transfer.perform(request, sink: sink) } catch {

@@ -18,14 +18,19 @@ package struct ExplainedHolder: Codable, Equatable, Sendable {
     /// The probability that it has the chunk, 0...1.
     package var likelihood: Double
     /// Why it is skipped; nil when it may be used.
-    package var passedOver: String?
+    package var skipped: String?
 
-    package init(node: String, zone: String, state: String, likelihood: Double, passedOver: String? = nil) {
+    package init(node: String, zone: String, state: String, likelihood: Double, skipped: String? = nil) {
         self.node = node
         self.zone = zone
         self.state = state
         self.likelihood = likelihood
-        self.passedOver = passedOver
+        self.skipped = skipped
+    }
+
+    enum CodingKeys: String, CodingKey {
+        case node, zone, state, likelihood
+        case skipped = "passedOver"
     }
 }
 

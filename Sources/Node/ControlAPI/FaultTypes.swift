@@ -40,10 +40,15 @@ package struct BlockedReader: Codable, Equatable, Sendable {
 package struct FaultsReply: Codable, Equatable, Sendable {
     package var blocked: [BlockedReader]
     /// Whether the list is full, so that more readers may wait.
-    package var isCut: Bool
+    package var isTruncated: Bool
 
-    package init(blocked: [BlockedReader], isCut: Bool = false) {
+    package init(blocked: [BlockedReader], isTruncated: Bool = false) {
         self.blocked = blocked
-        self.isCut = isCut
+        self.isTruncated = isTruncated
+    }
+
+    enum CodingKeys: String, CodingKey {
+        case blocked
+        case isTruncated = "isCut"
     }
 }

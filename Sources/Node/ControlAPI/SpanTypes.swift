@@ -124,15 +124,20 @@ package struct SpansReply: Codable, Equatable, Sendable {
     package var version: String
     package var traces: [TraceRecord]
     /// Whether the node has more spans that did not fit into the answer.
-    package var isCut: Bool
+    package var isTruncated: Bool
 
     /// Limit of spans per answer: 16,384 × at most about 700 bytes is below the limit of a client.
     package static let maxSpans = 16_384
 
-    package init(node: String, version: String, traces: [TraceRecord], isCut: Bool = false) {
+    package init(node: String, version: String, traces: [TraceRecord], isTruncated: Bool = false) {
         self.node = node
         self.version = version
         self.traces = traces
-        self.isCut = isCut
+        self.isTruncated = isTruncated
+    }
+
+    enum CodingKeys: String, CodingKey {
+        case node, version, traces
+        case isTruncated = "isCut"
     }
 }

@@ -21,7 +21,7 @@ package actor ImageActor {
 package struct ImageDependencies: Sendable {
     package let registry: RegistryClient
     package let gate: GateClient
-    package let pipeline: FetchPipeline
+    package let fetchQueue: FetchEventQueue
     package let catalogue: Catalogue
     package let content: ContentStore
     package let disk: WorkQueue
@@ -34,12 +34,12 @@ package struct ImageDependencies: Sendable {
     package let reports = PullReports()
 
     package init(
-        registry: RegistryClient, gate: GateClient, pipeline: FetchPipeline, catalogue: Catalogue,
+        registry: RegistryClient, gate: GateClient, fetchQueue: FetchEventQueue, catalogue: Catalogue,
         content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, logger: Logger, cluster: ClusterNode?,
         publicManifests: PublicManifests? = nil
     ) {
         self.publicManifests = publicManifests
-        (self.registry, self.gate, self.pipeline, self.catalogue) = (registry, gate, pipeline, catalogue)
+        (self.registry, self.gate, self.fetchQueue, self.catalogue) = (registry, gate, fetchQueue, catalogue)
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }
 
@@ -67,7 +67,7 @@ package struct ImageDependencies: Sendable {
 
 /// Creates the image types, each from those before it, and runs their periodic work.
 package struct ImageService: Sendable {
-    package let parts: ImageDependencies
+    package let dependencies: ImageDependencies
     package let table: ImageTable = ImageTable()
     package let locks: ImageLocks = ImageLocks()
     package let preheat: PreheatHolds = PreheatHolds()
@@ -93,55 +93,62 @@ package struct ImageService: Sendable {
     package let deliveries: FileDeliveries
 
     package init(
-        _ parts: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
+        _ dependencies: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
         puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
         readDeadline: Duration,
         budget: SpaceBudget, shrinkMirror: @escaping SpaceManager.Shrink
     ) {
-        (self.parts, self.exchange) = (parts, exchange)
-        let loader: ManifestLoader = ManifestLoader(parts: parts, exchange: sources.exchange)
-        let copies: LayerCopies? = parts.cluster.map { LayerCopies(keys: LayerKeys(parts, $0, policy: sharing)) }
+        (self.dependencies, self.exchange) = (dependencies, exchange)
+        let loader: ManifestLoader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
+        let copies: LayerCopies? = dependencies.cluster.map {
+            LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))
+        }
         let indexes = LazyIndexLoader(
-            node: parts, sources: sources, loader: loader, layers: layers, copies: copies, readDeadline: readDeadline,
+            node: dependencies, sources: sources, loader: loader, layers: layers, copies: copies,
+            readDeadline: readDeadline,
             engine: puller.engine)
-        let peers = ImagePeers(parts: parts, policy: sharing, copies: copies)
-        recorder = ImageRecorder(parts)
+        let peers = ImagePeers(dependencies: dependencies, policy: sharing, copies: copies)
+        recorder = ImageRecorder(dependencies)
         pulls = PullSources(
-            parts, table, recorder, forContainers: settings.snapshotter.enabled,
+            dependencies, table, recorder, forContainers: settings.snapshotter.enabled,
             keepsCredentials: settings.mirror.enabled && settings.credentials.fromPulls != .off)
-        resolver = ImageResolver(parts: parts, table: table, recorder: recorder, loader: loader)
-        queries = ImageQueries(parts: parts, table: table, recorder: recorder, resolver: resolver)
-        hydrator = Hydrator(parts.pipeline, table, settings.hydrate)
-        let traces: TraceFinder = TraceFinder(parts: parts, exchange: sources.exchange, lookups: sources.lookups)
+        resolver = ImageResolver(dependencies: dependencies, table: table, recorder: recorder, loader: loader)
+        queries = ImageQueries(dependencies: dependencies, table: table, recorder: recorder, resolver: resolver)
+        hydrator = Hydrator(dependencies.fetchQueue, table, settings.hydrate)
+        let traces: TraceFinder = TraceFinder(
+            dependencies: dependencies, exchange: sources.exchange, lookups: sources.lookups)
         let learner: TraceLearner = TraceLearner(
-            parts, table, sources.exchange, policy: sharing, isEnabled: settings.trace.isLearning)
-        replayer = TraceReplayer(parts, traces, learner, isEnabled: settings.trace.replay)
+            dependencies, table, sources.exchange, policy: sharing, isEnabled: settings.trace.isLearning)
+        replayer = TraceReplayer(dependencies, traces, learner, isEnabled: settings.trace.replay)
         evictor = Evictor(
-            parts: parts, table: table, locks: locks, preheat: preheat, recorder: recorder, hydrator: hydrator,
-            replayer: replayer, layers: layers, kept: KeptImages(parts, table, locks, preheat))
-        space = SpaceManager(parts, evictor, hydrator, exchange, settings, budget, shrinkMirror)
-        let earlier = EarlierBuilds(parts: parts, table: table, work: puller.work)
-        parts.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
+            dependencies: dependencies, table: table, locks: locks, preheat: preheat, recorder: recorder,
+            hydrator: hydrator,
+            replayer: replayer, layers: layers, kept: KeptImages(dependencies, table, locks, preheat))
+        space = SpaceManager(dependencies, evictor, hydrator, exchange, settings, budget, shrinkMirror)
+        let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
+        dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(
-            parts: parts, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
+            dependencies: dependencies, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             exchange: exchange, offers: offers, table: table, earlier: earlier)
         (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
         let files: FilePuller = FilePuller(
-            puller, ledger: FileLedger(content: parts.content, disk: parts.disk),
+            puller, ledger: FileLedger(content: dependencies.content, disk: dependencies.disk),
             scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
-        auditor = IndexAuditor(parts, files)
+        auditor = IndexAuditor(dependencies, files)
         let models: ModelPuller = ModelPuller(
-            parts: parts, table: table, recorder: recorder, images: images, files: files)
-        let kinds = ImageKinds(parts: parts, puller: images, models: models, access: LayerAccess(parts, table, puller))
+            dependencies: dependencies, table: table, recorder: recorder, images: images, files: files)
+        let kinds = ImageKinds(
+            dependencies: dependencies, puller: images, models: models, access: LayerAccess(dependencies, table, puller)
+        )
         opener = ImageOpener(
-            parts: parts, table: table, locks: locks, kinds: kinds,
+            dependencies: dependencies, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
             replayer: replayer, pulls: pulls)
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = ContainerImages(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
-        stranded = StrandedImages(parts, table, space)
+        stranded = StrandedImages(dependencies, table, space)
     }
 
     /// Applies the settings that an operator may change while chunkd runs.
@@ -162,11 +169,11 @@ package struct ImageService: Sendable {
         exchange?.dropExpired()
         exchange?.kept?.maintain()
         guard sync.isSynced else { return }
-        await recorder.noteUses(of: table.images(using: await parts.pipeline.snapshot().used))
+        await recorder.noteUses(of: table.images(using: await dependencies.fetchQueue.snapshot().used))
         if let counters = await toleratingAbsence(
-            "cannot read chunkgate's counters", { try await parts.gate.counters() })
+            "cannot read chunkgate's counters", { try await dependencies.gate.counters() })
         {
-            parts.metrics.mirror(counters)
+            dependencies.metrics.mirror(counters)
             await space.keepQuota(resident: counters[.residentBytes] ?? 0)
             await space.keepFree()
             await space.rationSpace()

@@ -92,20 +92,21 @@ package final class ClusterIndexer: Sendable {
 
     private let directory: String
     private let capacity: IndexerCapacity
-    private let parts: Dependencies
+    private let dependencies: Dependencies
     private let state: Mutex<State>
 
     /// Reads the cache's directory, so it blocks.
-    package init(directory: String, cacheBytes: UInt64, capacity: IndexerCapacity, _ parts: Dependencies) throws {
-        (self.directory, self.capacity, self.parts) = (directory, capacity, parts)
+    package init(directory: String, cacheBytes: UInt64, capacity: IndexerCapacity, _ dependencies: Dependencies) throws
+    {
+        (self.directory, self.capacity, self.dependencies) = (directory, capacity, dependencies)
         let cache: IndexCache = try IndexCache(directory: directory, limit: cacheBytes)
-        parts.metrics.indexerCacheBytes.set(cache.size)
-        state = Mutex(State(store: ClusterIndexStore(cache), files: FileIndexer(parts)))
+        dependencies.metrics.indexerCacheBytes.set(cache.size)
+        state = Mutex(State(store: ClusterIndexStore(cache), files: FileIndexer(dependencies)))
     }
 
     /// Answers a POST of a node whose name the handshake has proven.
     package func respond(to peer: NodeName, target: String, body: [UInt8]) async -> (status: Int, body: [UInt8]) {
-        let response = await parts.disk.run { [self] () -> (status: Int, body: [UInt8]) in
+        let response = await dependencies.disk.run { [self] () -> (status: Int, body: [UInt8]) in
             do { return (200, try state.withLock { try answer(peer, target, body, &$0) }) } catch let error as Refusal {
                 return (error.status, [])
             } catch { return (503, Array("\(error)".utf8.prefix(IndexProtocol.maxQuerySize))) }
@@ -120,14 +121,14 @@ package final class ClusterIndexer: Sendable {
             else { throw Refusal(status: 400) }
             return value
         }
-        let now: ContinuousClock.Instant = parts.now()
+        let now: ContinuousClock.Instant = dependencies.now()
         state.uploads = state.uploads.filter { $0.value.isComplete || now - $0.value.lastPiece < Self.uploadTimeout }
-        defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
+        defer { dependencies.metrics.indexerCacheBytes.set(state.store.size) }
         switch target {
         case IndexProtocol.lookupPath:
             let image = try decoded(IndexProtocol.Lookup.self).image
             // While the key is being replaced, the old signatures are better than none.
-            return try OCIJSON.encode(state.store.layers(of: image, signedBy: try? parts.signer()))
+            return try OCIJSON.encode(state.store.layers(of: image, signedBy: try? dependencies.signer()))
         case IndexProtocol.partPath:
             guard let piece = state.store.piece(try decoded(IndexProtocol.PartQuery.self)) else {
                 throw Refusal(status: 404)
@@ -184,7 +185,7 @@ package final class ClusterIndexer: Sendable {
             } else if record != nil, entry.proof == nil {
                 states.append(.prove)
             } else if !(1...IndexProtocol.maxLayerSize).contains(entry.layer.size)
-                || state.failures[name].map({ parts.now() - $0 < Self.failurePause }) == true
+                || state.failures[name].map({ dependencies.now() - $0 < Self.failurePause }) == true
             {
                 states.append(.failed)
             } else {
@@ -206,8 +207,8 @@ package final class ClusterIndexer: Sendable {
         guard offer.isOfLayer != true, Set(indexed.map(\.layer)).isSuperset(of: offer.layers.map(\.layer)) else {
             return
         }
-        parts.metrics.indexes["made"].increment()
-        parts.report(
+        dependencies.metrics.indexes["made"].increment()
+        dependencies.report(
             .made(image: offer.reference, layers: indexed.count, indexBytes: indexed.reduce(0) { $0 + $1.parts.size }))
     }
 
@@ -224,12 +225,12 @@ package final class ClusterIndexer: Sendable {
         guard try FileSystemSpace(at: directory).free > needed + Self.reserve else {
             throw SystemError(ENOSPC, "upload", "\(directory) has no space for \(needed) bytes of layers")
         }
-        let signer: IndexMaker.Signer = try parts.signer()
+        let signer: IndexMaker.Signer = try dependencies.signer()
         let intake = try LayerIntake(
             layer, backlog: capacity.backlog, needsIndex: state.store.record(record) == nil, in: directory)
         state.uploads[layer.digest] = Upload(
             peer: peer, offer: offer, layer: layer, record: record, signer: signer, intake: intake,
-            lastPiece: parts.now())
+            lastPiece: dependencies.now())
         return true
     }
 
@@ -246,10 +247,10 @@ package final class ClusterIndexer: Sendable {
             throw SystemError(EAGAIN, "upload", "\(upload.backlog) bytes of the layer still wait to be indexed")
         }
         try upload.intake.store(piece, at: offset)
-        parts.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
+        dependencies.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
         let wasIdle = upload.backlog == 0
         upload.received += UInt64(piece.count)
-        upload.lastPiece = parts.now()
+        upload.lastPiece = dependencies.now()
         state.uploads[layer] = upload
         if wasIdle { schedule(upload) }
     }
@@ -263,7 +264,7 @@ package final class ClusterIndexer: Sendable {
                 }
             }
             guard isAhead else { return }
-            await parts.pause(Self.pause)
+            await dependencies.pause(Self.pause)
         }
     }
 
@@ -271,7 +272,7 @@ package final class ClusterIndexer: Sendable {
 
     /// A job is one piece, so layers take turns on the threads, and a small one passes large ones. A layer with a
     /// backlog has exactly one job.
-    private func schedule(_ upload: Upload) { parts.work.post { [self] in indexPiece(of: upload) } }
+    private func schedule(_ upload: Upload) { dependencies.work.post { [self] in indexPiece(of: upload) } }
 
     private func indexPiece(of upload: Upload) {
         // One node's wrong bytes must not keep other nodes from uploading the layer.
@@ -286,10 +287,10 @@ package final class ClusterIndexer: Sendable {
             state.withLock { state in
                 if state.current(upload) != nil { state.uploads[upload.layer.digest] = nil }
                 if state.failures.count >= Self.maxFailures { state.failures = [:] }
-                if isAuthentic { state.failures[upload.record] = parts.now() }
+                if isAuthentic { state.failures[upload.record] = dependencies.now() }
             }
-            parts.metrics.indexes["failed"].increment()
-            parts.report(.failed(image: upload.offer.reference, error: "upload of \(upload.peer): \(error)"))
+            dependencies.metrics.indexes["failed"].increment()
+            dependencies.report(.failed(image: upload.offer.reference, error: "upload of \(upload.peer): \(error)"))
         }
     }
 
@@ -306,7 +307,7 @@ package final class ClusterIndexer: Sendable {
     private func finish(_ upload: Upload) throws {
         let made = try upload.intake.finish().map { ($0, try LayerSecret(headers: $0.headers, chunks: $0.chunks)) }
         try state.withLock { state in
-            defer { parts.metrics.indexerCacheBytes.set(state.store.size) }
+            defer { dependencies.metrics.indexerCacheBytes.set(state.store.size) }
             if let (index, secret) = made {
                 try state.store.add(index, secret, of: upload.layer.diffID, as: upload.record, signer: upload.signer)
             }

@@ -24,17 +24,17 @@ struct FileIndexer: Sendable {
     /// Cache bytes that a file needs for each chunk, and for its attestation, record and link.
     private static let cost: (chunk: UInt64, file: UInt64) = (40, 256 << 10)
 
-    private let parts: ClusterIndexer.Dependencies
+    private let dependencies: ClusterIndexer.Dependencies
     /// By the file's digest.
     private var uploads: [Digest: Upload] = [:]
 
-    init(_ parts: ClusterIndexer.Dependencies) { self.parts = parts }
+    init(_ dependencies: ClusterIndexer.Dependencies) { self.dependencies = dependencies }
 
     func find(
         _ lookup: FileIndexProtocol.Lookup, in store: inout ClusterIndexStore
     ) throws -> [FileIndexProtocol.IndexedFile] {
         guard lookup.ids.count <= FileIndexProtocol.maxLookupFiles else { throw Refusal(status: 400) }
-        let signer = try? parts.signer()
+        let signer = try? dependencies.signer()
         return lookup.ids.compactMap { id in
             guard let found = store.layers(of: id, signedBy: signer).last,
                 let attestation = store.attestation(of: found.parts)
@@ -52,7 +52,7 @@ struct FileIndexer: Sendable {
         guard (try? Reference(offer.reference))?.digest != nil, offer.files.count <= Limits.maxFilesPerModel,
             offer.files.allSatisfy({ (1...Limits.maxFileSize).contains($0.size) })
         else { throw Refusal(status: 400) }
-        let now: ContinuousClock.Instant = parts.now()
+        let now: ContinuousClock.Instant = dependencies.now()
         uploads = uploads.filter { now - $0.value.lastPiece < ClusterIndexer.uploadTimeout }
         var answer: FileIndexProtocol.OfferAnswer = FileIndexProtocol.OfferAnswer(
             states: try offer.files.map { try state(of: $0, in: offer, &store) }, offset: 0)
@@ -68,7 +68,7 @@ struct FileIndexer: Sendable {
             let number = waiting.first(where: { uploads[offer.files[$0].digest] == nil })
         {
             // Without a signing key, the upload would be wasted.
-            _ = try parts.signer()
+            _ = try dependencies.signer()
             let file: FileIndexProtocol.OfferedFile = offer.files[number]
             uploads[file.digest] = Upload(peer: peer, file: file, offer: offer, lastPiece: now)
             answer.states[number] = .upload
@@ -108,13 +108,13 @@ struct FileIndexer: Sendable {
         try store.link(IndexProtocol.Layer(file: file.content), record: Self.name(of: file), to: file.id)
         // Files are linked in order, so the last one usually decides.
         guard offer.files.reversed().allSatisfy({ Self.isLinked($0, &store) }) else { return }
-        parts.metrics.indexes["made"].increment()
-        parts.report(.madeFiles(model: offer.reference))
+        dependencies.metrics.indexes["made"].increment()
+        dependencies.report(.madeFiles(model: offer.reference))
     }
 
     private func fail(_ offer: FileIndexProtocol.Offer, _ reason: String) {
-        parts.metrics.indexes["failed"].increment()
-        parts.report(.failed(image: offer.reference, error: reason))
+        dependencies.metrics.indexes["failed"].increment()
+        dependencies.report(.failed(image: offer.reference, error: reason))
     }
 
     // MARK: - Uploads
@@ -131,8 +131,8 @@ struct FileIndexer: Sendable {
             var upload = uploads.removeValue(forKey: file)
         else { throw Refusal(status: 400) }
         piece.withUnsafeBytes { upload.hasher.update($0) }
-        parts.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
-        (upload.received, upload.lastPiece) = (offset + UInt64(piece.count), parts.now())
+        dependencies.metrics.indexerReceivedBytes.increment(by: UInt64(piece.count))
+        (upload.received, upload.lastPiece) = (offset + UInt64(piece.count), dependencies.now())
         guard upload.received == size else {
             uploads[file] = upload
             return
@@ -148,7 +148,7 @@ struct FileIndexer: Sendable {
         let index: [UInt8] = try upload.hasher.index(of: content).chainedFile()
         try store.add(
             LayerParts(file: content, index: index), LayerSecret(ofFileIndex: index), of: content.layerID,
-            as: Self.name(of: upload.file), signer: try parts.signer())
+            as: Self.name(of: upload.file), signer: try dependencies.signer())
         try link(upload.file, of: upload.offer, &store)
     }
 }

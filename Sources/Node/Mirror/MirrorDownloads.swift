@@ -51,9 +51,9 @@ final class MirrorDownloads: Sendable {
 
         /// Waits until the blob is verified, if it comes from another repository. That may be another tenant's, whose
         /// wrong bytes would fail the caller's pull, and which may hang.
-        func awaitUse(by repository: String, patience: Duration = .seconds(10)) async throws(Refusal) {
+        func awaitUse(by repository: String, timeout: Duration = .seconds(10)) async throws(Refusal) {
             if download.repository == repository { return }
-            guard (try? await flight.wait(atMost: patience)) != nil else { throw .outcome(.busy) }
+            guard (try? await flight.wait(atMost: timeout)) != nil else { throw .outcome(.busy) }
         }
     }
 
@@ -113,7 +113,7 @@ final class MirrorDownloads: Sendable {
 extension MirrorService {
     /// Joins the download of a blob, or starts one with this access.
     func download(
-        _ blob: Descriptor, _ image: MirrorBook.Image?, _ reference: Reference, _ access: MirrorAccess
+        _ blob: Descriptor, _ image: MirrorImageTable.Image?, _ reference: Reference, _ access: MirrorAccess
     ) throws(MirrorDownloads.Refusal) -> MirrorDownloads.Running {
         try downloads.join(blob, of: reference.name) { [self] download in
             do { return try await fetch(download, image, reference, access) } catch {
@@ -123,15 +123,17 @@ extension MirrorService {
     }
 
     private func fetch(
-        _ download: MirrorDownload, _ image: MirrorBook.Image?, _ reference: Reference, _ access: MirrorAccess
+        _ download: MirrorDownload, _ image: MirrorImageTable.Image?, _ reference: Reference, _ access: MirrorAccess
     ) async throws -> BlobCache.Lease {
-        let (blob, cache, disk): (Descriptor, BlobCache, WorkQueue) = (download.blob, parts.cache, parts.disk)
+        let (blob, cache, disk): (Descriptor, BlobCache, WorkQueue) = (
+            download.blob, dependencies.cache, dependencies.disk
+        )
         @Sendable func addDraft() async throws {
             download.add(try await disk.run { try cache.begin(blob.digest, size: blob.size) })
         }
         try await addDraft()
         let number: Int? = image?.blobs.firstIndex { $0.digest == blob.digest }
-        let peers: LayerPeers = { [cluster = parts.cluster, id = image?.id] timeout, isLastResort in
+        let peers: LayerPeers = { [cluster = dependencies.cluster, id = image?.id] timeout, isLastResort in
             guard let cluster, let id, let number, let part = cluster.partTable.part(number, of: id) else { return nil }
             // Clients may be reading the registry's bytes in the first file.
             if isLastResort { try await addDraft() }
@@ -140,17 +142,17 @@ extension MirrorService {
         }
         let syncs = Task { try await download.syncAlong(on: disk) }
         defer { syncs.cancel() }
-        let peer: NodeName? = try await LayerFetcher(access.client, meter: parts.limit)
+        let peer: NodeName? = try await LayerFetcher(access.client, meter: dependencies.limit)
             .fetch(blob, of: reference, peers: peers, into: download)
         syncs.cancel()
         // The kernel reports a failed write only once.
         try await syncs.value
         let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
         let source: String = peer == nil ? "registry" : "peer"
-        parts.mirrorMetrics.bytes[source].increment(by: blob.size)
-        parts.metrics.downloadedBytes[source].increment(by: blob.size)
-        parts.metrics.plainPullBytes.increment(by: blob.size)
-        parts.mirrorMetrics.cacheBytes.set(cache.bytes)
+        dependencies.mirrorMetrics.bytes[source].increment(by: blob.size)
+        dependencies.metrics.downloadedBytes[source].increment(by: blob.size)
+        dependencies.metrics.plainPullBytes.increment(by: blob.size)
+        dependencies.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
         return lease
     }
@@ -167,15 +169,15 @@ extension MirrorService {
             case .localFile, nil: .disk
             default: .registry
             }
-        if failure == .denied { book.withLock { $0.revoke(access, reference) } }
+        if failure == .denied { imageTable.withLock { $0.revoke(access, reference) } }
         let reason: String = (error as? BlobCache.NoRoom)?.rawValue ?? failure.reason
-        parts.mirrorMetrics.failures[reason].increment()
-        parts.metrics.events.note(.sourceFailed, "mirror", "\(reason): blob \(digest.short)")
+        dependencies.mirrorMetrics.failures[reason].increment()
+        dependencies.metrics.events.note(.sourceFailed, "mirror", "\(reason): blob \(digest.short)")
         let metadata: Logger.Metadata = [
             "repository": "\(reference.name)", "blob": "\(digest)", "reason": "\(reason)", "error": "\(error)",
         ]
-        if failure == .wrongBytes { parts.logger.error("the registry sent corrupt data", metadata: metadata) }
-        parts.logger.warning(
+        if failure == .wrongBytes { dependencies.logger.error("the registry sent corrupt data", metadata: metadata) }
+        dependencies.logger.warning(
             "the mirror could not fetch a blob; containerd falls back to the registry", metadata: metadata)
         return failure
     }

@@ -24,7 +24,7 @@ package final class MirrorEndpoint: Sendable {
     let service: MirrorService
     private let settings: AgentSettings.Mirror
     private let registry: RegistryClient
-    private var parts: MirrorService.Dependencies { service.parts }
+    private var dependencies: MirrorService.Dependencies { service.dependencies }
     private let server = Mutex<HTTPServer?>(nil)
     package let servedPort: ServedPort
 
@@ -65,12 +65,14 @@ package final class MirrorEndpoint: Sendable {
     }
 
     /// The values for `chunkctl stat`.
-    package var stat: MirrorStat { parts.mirrorMetrics.stat(quota: settings.quotaBytes) }
+    package var stat: MirrorStat { dependencies.mirrorMetrics.stat(quota: settings.quotaBytes) }
 
     /// Frees about `bytes` of the cache, from blobs that have been unused for `age`. Returns the bytes freed.
     package func shrinkCache(by bytes: UInt64, unusedFor age: Duration) async -> UInt64 {
-        let freed: UInt64 = await parts.disk.run { [cache = parts.cache] in cache.shrink(by: bytes, unusedFor: age) }
-        parts.mirrorMetrics.cacheBytes.set(parts.cache.bytes)
+        let freed: UInt64 = await dependencies.disk.run { [cache = dependencies.cache] in
+            cache.shrink(by: bytes, unusedFor: age)
+        }
+        dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
         return freed
     }
 
@@ -86,7 +88,8 @@ package final class MirrorEndpoint: Sendable {
     private func limitRegistries(_ configuration: RegistryConfiguration) {
         var names: Set<String> = Set(settings.registries)
         if configuration.proxy.hasCredentials, names.remove(MirrorRequest.everyRegistry) != nil {
-            parts.logger.warning("the proxy URL has credentials, so mirror.registries ignores *: name each registry")
+            dependencies.logger.warning(
+                "the proxy URL has credentials, so mirror.registries ignores *: name each registry")
         }
         service.served.withLock { [names] in $0 = names }
     }
@@ -95,7 +98,7 @@ package final class MirrorEndpoint: Sendable {
     package func reconfigure(_ configuration: RegistryConfiguration) {
         limitRegistries(configuration)
         registry.reconfigure(Self.impatient(configuration))
-        parts.accesses.forget()
+        dependencies.accesses.forget()
     }
 
     /// Serves until `stop`. The cluster must be running.
@@ -107,12 +110,12 @@ package final class MirrorEndpoint: Sendable {
         await servedPort.open { [self] in
             let server = try await HTTPServer.start(
                 host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, policy: .mirror,
-                onLoss: parts.metrics.serving.losses(at: .mirror), onShortage: onShortage,
+                onLoss: dependencies.metrics.serving.losses(at: .mirror), onShortage: onShortage,
                 respond: PrefixedResponder(service).respond)
             self.server.withLock { $0 = server }
             return server.channel
         }
-        parts.logger.info(
+        dependencies.logger.info(
             "mirroring registries",
             metadata: [
                 "address": "\(settings.listen.host):\(port)",
@@ -134,6 +137,6 @@ package final class MirrorEndpoint: Sendable {
         let server: HTTPServer? = server.withLock { $0.take() }
         await server?.stop()
         await registry.shutDown()
-        parts.disk.stop()
+        dependencies.disk.stop()
     }
 }

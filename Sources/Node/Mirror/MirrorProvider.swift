@@ -17,7 +17,7 @@ struct MirrorProvider: PartProvider {
     init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?, of service: MirrorService) {
         parts = PartSet(manifest, blobs, key: key)
         self.blobs = blobs
-        cache = service.parts.cache
+        cache = service.dependencies.cache
         self.service = service
     }
 
@@ -47,8 +47,8 @@ extension MirrorService {
     static let peerTrust = Duration.seconds(600)
 
     fileprivate func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> PartAnswer {
-        guard let image = book.withLock({ $0.image(named: id) }) else { return .absent }
-        let isHere = parts.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
+        guard let image = imageTable.withLock({ $0.image(named: id) }) else { return .absent }
+        let isHere = dependencies.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
         if isHere, !(await isOf(image.repository, blob.digest, image.access(now: now))) { return .absent }
         if let lease = await open(blob.digest, size: blob.size, trust: Self.peerTrust) { return here(lease) }
         var running: MirrorDownloads.Running? = downloads.running(blob.digest)
@@ -64,7 +64,7 @@ extension MirrorService {
     }
 
     private func here(_ lease: BlobCache.Lease) -> PartAnswer {
-        let sent = parts.mirrorMetrics.sentToPeers
+        let sent = dependencies.mirrorMetrics.sentToPeers
         return .here(lease.file) { isSent in if isSent { sent.increment(by: lease.size) } }
     }
 }

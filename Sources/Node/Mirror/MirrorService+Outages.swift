@@ -20,8 +20,10 @@ package struct MirrorOutages: Sendable {
 // docs/internals/formats/mirror.md, "Registry outages".
 extension MirrorService {
     /// Answers with a public manifest from the cluster. Nil if the error is no outage, or no node knows the reference.
-    func standIn(for reference: Reference, _ access: MirrorAccess, after error: RegistryError) async -> MirrorAnswer? {
-        guard let found = await parts.outages?.manifests.manifest(reference, after: error) else { return nil }
+    func fallbackAnswer(for reference: Reference, _ access: MirrorAccess, after error: RegistryError) async
+        -> MirrorAnswer?
+    {
+        guard let found = await dependencies.outages?.manifests.manifest(reference, after: error) else { return nil }
         let image: Reference = reference.byDigest(found.descriptor.digest)
         // Nobody has checked the credentials, so they are not kept.
         var unchecked: MirrorAccess = access
@@ -31,11 +33,11 @@ extension MirrorService {
     }
 
     /// An image's config from peers that have the image, although their mirrors have not cached it.
-    func config(_ digest: Digest, of image: MirrorBook.Image?) async -> [UInt8]? {
+    func config(_ digest: Digest, of image: MirrorImageTable.Image?) async -> [UInt8]? {
         guard let image, image.blobs.first?.digest == digest,
             let manifest = manifests.find(image.manifest, in: image.repository)?.manifest
         else { return nil }
-        return await parts.outages?.configs(manifest, image.repository)
+        return await dependencies.outages?.configs(manifest, image.repository)
     }
 }
 

@@ -27,17 +27,17 @@ extension MirrorService {
     }
 
     /// Limit of the wait for a tag that containerd resolves again anyway.
-    private static let tagPatience: Duration = .seconds(10)
+    private static let tagTimeout: Duration = .seconds(10)
 
     /// Asks with HEAD, as containerd would, since Docker Hub counts other requests against its limit.
     func tag(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> MirrorAnswer {
-        let isResolver: Bool = parts.outages?.manifests.resolvesTags == true
+        let isResolver: Bool = dependencies.outages?.manifests.resolvesTags == true
         let found: Descriptor
         do throws(RegistryError) { found = try await resolve(tag, access, isPatient: isResolver) } catch {
             // Anonymous clients may be the only ones that get this status.
             let isAnswered: Bool = error.code == .rateLimited || isResolver && error.code != .unreachable
             if error.isOutage, isAnswered, let answer = askForCredentials(access) { return answer }
-            if let answer = await standIn(for: tag, access, after: error) { return answer }
+            if let answer = await fallbackAnswer(for: tag, access, after: error) { return answer }
             return await retryIfSkipped(error) { await self.tag(tag, access, isHead: isHead) }
                 ?? refuse(tag: tag, error, access)
         }
@@ -47,7 +47,7 @@ extension MirrorService {
         await notePull(of: image, nil, access, consent)
         guard isResolver else { return leaveTag() }
         if consent == .given, await access.isAnonymous(at: image) {
-            await parts.outages?.manifests.note(tag: tag, is: found.digest)
+            await dependencies.outages?.manifests.note(tag: tag, is: found.digest)
         }
         guard isHead else { return await manifest(image, access) }
         count(.manifest, .ok)
@@ -65,7 +65,7 @@ extension MirrorService {
         if isPatient { return try await access.client.resolve(tag) }
         let timeout = RegistryError(.unreachable, "\(tag): no answer in time", transfer: .firstByteTimeout)
         do {
-            return try await withTimeout(Self.tagPatience, throwing: timeout) {
+            return try await withTimeout(Self.tagTimeout, throwing: timeout) {
                 try await RegistryClient.$retriesEnd.withValue(.now) { try await access.client.resolve(tag) }
             }
         } catch { throw error as? RegistryError ?? RegistryError(.cancelled, "cancelled") }
@@ -94,13 +94,13 @@ extension MirrorService {
     func consent(to image: Reference, _ access: MirrorAccess) async -> Consent {
         guard access.client.hasMirrors(image.registry) else { return .given }
         let consent: Consent = await access.client.consent(to: image)
-        if consent == .unknown, access.isAnonymous, await parts.outages?.manifests.isKnown(image) == true {
+        if consent == .unknown, access.isAnonymous, await dependencies.outages?.manifests.isKnown(image) == true {
             return .given
         }
         guard consent == .refused else { return consent }
-        book.withLock { book in
-            book.revoke(access, image)
-            if access.credential == nil { book.restrict(image, now: now) }
+        imageTable.withLock { imageTable in
+            imageTable.revoke(access, image)
+            if access.credential == nil { imageTable.restrict(image, now: now) }
         }
         return consent
     }

@@ -32,10 +32,10 @@ final class MirrorService: MirrorResponder {
         var outages: MirrorOutages?
     }
 
-    let parts: Dependencies
-    /// The part of `parts.registries` that callers may name.
+    let dependencies: Dependencies
+    /// The part of `dependencies.registries` that callers may name.
     let served: Mutex<Set<String>> = Mutex([])
-    let book = Mutex(MirrorBook())
+    let imageTable = Mutex(MirrorImageTable())
     let downloads: MirrorDownloads
     /// Notes on manifests, for the container images that chunksnap asks for.
     let manifests = ManifestNotes()
@@ -50,10 +50,10 @@ final class MirrorService: MirrorResponder {
     private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
     private let start = ContinuousClock.now
 
-    init(_ parts: Dependencies) {
-        self.parts = parts
-        downloads = MirrorDownloads(slots: parts.slots)
-        parts.mirrorMetrics.cacheBytes.set(parts.cache.bytes)
+    init(_ dependencies: Dependencies) {
+        self.dependencies = dependencies
+        downloads = MirrorDownloads(slots: dependencies.slots)
+        dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
     }
 
     /// Monotonic time since this service was made.
@@ -86,12 +86,13 @@ final class MirrorService: MirrorResponder {
     /// The client's access to the registry. Nil when its credentials have no known form.
     func access(_ reference: Reference, _ call: MirrorCall, mayBeNode: Bool = true) -> MirrorAccess? {
         guard let value = MirrorToken.authorization(of: call) else {
-            var access: MirrorAccess = parts.accesses.access(reference.registry, showing: nil, mayBeNode: mayBeNode)
+            var access: MirrorAccess = dependencies.accesses.access(
+                reference.registry, showing: nil, mayBeNode: mayBeNode)
             access.challenge = MirrorToken.challenge(for: call)
             return access
         }
         return RegistryCredential(basicAuthorization: value).map {
-            parts.accesses.access(reference.registry, showing: $0)
+            dependencies.accesses.access(reference.registry, showing: $0)
         }
     }
 
@@ -101,14 +102,14 @@ final class MirrorService: MirrorResponder {
     func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
         let found: FetchedManifest
         do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
-            if let answer = await standIn(for: reference, access, after: error) { return answer }
+            if let answer = await fallbackAnswer(for: reference, access, after: error) { return answer }
             return await retryIfSkipped(error) { await manifest(reference, access) }
                 ?? refuse(.manifest, error, reference, access)
         }
         let consent: Consent = await consent(to: reference, access)
         if consent != .given, let answer = askForCredentials(access) { return answer }
         if consent == .given, await access.isAnonymous(at: reference) {
-            await parts.outages?.manifests.note(found, of: reference)
+            await dependencies.outages?.manifests.note(found, of: reference)
         }
         return await answer(with: found, of: reference, access, consent)
     }
@@ -117,7 +118,7 @@ final class MirrorService: MirrorResponder {
     func answer(
         with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess, _ consent: Consent
     ) async -> MirrorAnswer {
-        if consent == .given { book.withLock { $0.grant(access, reference, now: now) } }
+        if consent == .given { imageTable.withLock { $0.grant(access, reference, now: now) } }
         manifests.note(found)
         await notePull(of: reference, found, access, consent)
         if case .manifest(let manifest) = found.document {
@@ -135,7 +136,7 @@ final class MirrorService: MirrorResponder {
 
     private func noteVisibility(of image: Reference, _ access: MirrorAccess, _ consent: Consent) async {
         guard !access.isNode else { return }
-        let isRestricted: Bool = book.withLock { $0.isRestricted(image, now: now) }
+        let isRestricted: Bool = imageTable.withLock { $0.isRestricted(image, now: now) }
         await access.client.visibility?.note(
             access.isAnonymous ? ImageVisibility.Verdict(anonymous: consent) : isRestricted ? .restricted : .untested,
             on: image)
@@ -148,22 +149,23 @@ final class MirrorService: MirrorResponder {
     ) async {
         let (digest, blobs) = (found.descriptor.digest, Self.blobs(of: manifest))
         guard !blobs.isEmpty else { return }
-        let sharing: SharingPolicy.SharingKey? = await parts.sharing.sharing(of: reference.name, manifest: found.bytes)
-        {
+        let sharing: SharingPolicy.SharingKey? = await dependencies.sharing.sharing(
+            of: reference.name, manifest: found.bytes
+        ) {
             await Self.isPublic(reference, access, consent)
         }
         let image: MirrorProvider? =
-            parts.cluster == nil ? nil : sharing.map { MirrorProvider(digest, blobs, key: $0.key, of: self) }
-        let forgotten = book.withLock {
+            dependencies.cluster == nil ? nil : sharing.map { MirrorProvider(digest, blobs, key: $0.key, of: self) }
+        let forgotten = imageTable.withLock {
             $0.note(digest, blobs, of: reference, id: image?.parts.id, by: access, now: now)
         }
         for old in forgotten {
-            if let id = old.id { parts.cluster?.partTable.remove(id, of: parts.cache) }
+            if let id = old.id { dependencies.cluster?.partTable.remove(id, of: dependencies.cache) }
             await forget(old.manifest)
         }
         guard let image else { return }
         await remember(image.parts, found.bytes, of: reference)
-        await parts.cluster?.partTable.join([image])
+        await dependencies.cluster?.partTable.join([image])
     }
 
     /// Config and layers, each digest once.
@@ -188,7 +190,7 @@ final class MirrorService: MirrorResponder {
     private func blob(
         _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: MirrorCall, isHead: Bool
     ) async -> MirrorAnswer {
-        var image: MirrorBook.Image? = book.withLock {
+        var image: MirrorImageTable.Image? = imageTable.withLock {
             $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
         var said: UInt64?
@@ -204,9 +206,9 @@ final class MirrorService: MirrorResponder {
                 await access.client.pullCredentials?.store(credential, for: reference)
             }
             await note(digest, in: reference)
-            image = book.withLock { book in
-                if isRegistry { book.grant(access, reference, now: now) }
-                return book.image(of: reference, with: digest, now: now)
+            image = imageTable.withLock { imageTable in
+                if isRegistry { imageTable.grant(access, reference, now: now) }
+                return imageTable.image(of: reference, with: digest, now: now)
             }
         }
         let size = image?.blobs.first { $0.digest == digest }?.size ?? said ?? 0
@@ -250,7 +252,7 @@ final class MirrorService: MirrorResponder {
     /// The blob on disk, if it is here and undamaged. If it has to be hashed, that is done once for all requests that
     /// come meanwhile.
     func open(_ digest: Digest, size: UInt64, trust: Duration) async -> BlobCache.Lease? {
-        let (cache, disk) = (parts.cache, parts.disk)
+        let (cache, disk) = (dependencies.cache, dependencies.disk)
         guard cache.has(digest, size: size) else { return nil }
         if cache.isVerified(digest, within: trust) {
             return await disk.run { cache.open(digest, size: size, trust: trust) }
@@ -260,14 +262,15 @@ final class MirrorService: MirrorResponder {
 
     /// The bytes of a range, from disk or as they arrive. Throws before the first byte when there will be none.
     private func body(
-        _ digest: Digest, _ size: UInt64, _ range: Range<UInt64>, _ image: MirrorBook.Image?, _ reference: Reference,
+        _ digest: Digest, _ size: UInt64, _ range: Range<UInt64>, _ image: MirrorImageTable.Image?,
+        _ reference: Reference,
         _ access: MirrorAccess
     ) async throws(MirrorDownloads.Refusal) -> MirrorBytes {
-        let disk = parts.disk
-        if parts.cache.has(digest, size: size) {
+        let disk = dependencies.disk
+        if dependencies.cache.has(digest, size: size) {
             guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
             if let lease = await open(digest, size: size, trust: Self.diskTrust) {
-                parts.mirrorMetrics.bytes["cache"].increment(by: UInt64(range.count))
+                dependencies.mirrorMetrics.bytes["cache"].increment(by: UInt64(range.count))
                 return MirrorBytes(range, disk) { _ in (lease.file, size) }
             }
         }
@@ -291,11 +294,11 @@ final class MirrorService: MirrorResponder {
     /// A manifest may name a blob that its registry does not have and that another image brought here. So a blob that
     /// was fetched for another repository is given only when the registry confirms that this one has it too.
     func isOf(_ repository: Reference, _ digest: Digest, _ access: MirrorAccess?) async -> Bool {
-        if book.withLock({ $0.has(digest, in: repository) }) { return true }
+        if imageTable.withLock({ $0.has(digest, in: repository) }) { return true }
         if downloads.running(digest)?.download.repository == repository.name { return true }
-        let cache = parts.cache
-        if await parts.disk.run({ cache.isKnown(digest, in: repository.name) }) {
-            book.withLock { $0.note(digest, in: repository) }
+        let cache = dependencies.cache
+        if await dependencies.disk.run({ cache.isKnown(digest, in: repository.name) }) {
+            imageTable.withLock { $0.note(digest, in: repository) }
             return true
         }
         // If the registry refuses or does not answer, the client has to ask it directly.
@@ -311,16 +314,16 @@ final class MirrorService: MirrorResponder {
     ) -> MirrorAnswer {
         switch error.code {
         case .unauthorized:
-            book.withLock { $0.revoke(access, reference) }
+            imageTable.withLock { $0.revoke(access, reference) }
             guard access.credential == nil else { return refuse(kind, .denied) }
-            book.withLock { $0.restrict(reference, now: now) }
+            imageTable.withLock { $0.restrict(reference, now: now) }
             return challenge(kind, reference)
         // Registries allow accounts more requests than anonymous clients.
         case .rateLimited where access.credential == nil: return challenge(kind, reference)
         case .notFound: return refuse(kind, .notFound)
         case .cancelled: return refuse(kind, MirrorDownload.Failure.stopping.rawValue, status: 502)
         default:
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "the mirror could not query the registry; containerd falls back to it",
                 metadata: ["repository": "\(reference.name)", "kind": "\(kind.rawValue)", "error": "\(error)"])
             return refuse(kind, MirrorDownload.Failure.registry.rawValue, status: 502)
@@ -341,12 +344,12 @@ final class MirrorService: MirrorResponder {
     }
 
     func refuse(_ kind: MirrorMetrics.Kind, _ reason: String, status: Int) -> MirrorAnswer {
-        parts.mirrorMetrics.requests[kind.rawValue, reason].increment()
+        dependencies.mirrorMetrics.requests[kind.rawValue, reason].increment()
         return Self.error(status, status == 404 ? "NAME_UNKNOWN" : "UNSUPPORTED", "not from this mirror: \(reason)")
     }
 
     func count(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) {
-        parts.mirrorMetrics.requests[kind.rawValue, outcome.rawValue].increment()
+        dependencies.mirrorMetrics.requests[kind.rawValue, outcome.rawValue].increment()
     }
 
     /// The body of an error (distribution spec, "Error codes"); the texts are ours and need no escapes.

@@ -69,8 +69,9 @@ struct PrefixedResponder: MirrorResponder {
         if asked != nil {
             headers.append(("Content-Range", "bytes \(range.lowerBound)-\(range.upperBound - 1)/\(size)"))
         }
-        let body = RelayedBlob(digest, range: range, of: blob, from: access.client) { [parts = service.parts] count in
-            parts.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
+        let body = RelayedBlob(digest, range: range, of: blob, from: access.client) {
+            [dependencies = service.dependencies] count in
+            dependencies.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
         }
         return MirrorAnswer(
             asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))

@@ -48,7 +48,7 @@ extension RegistryClient {
     @TaskLocal static var skipsMirrors: Bool = false
 
     /// Limit of the wait for a registry that a pull would not need, since a mirror has answered.
-    private static var consentPatience: Duration { .seconds(3) }
+    private static var consentTimeout: Duration { .seconds(3) }
 
     /// Whether another host than the registry may answer for it.
     package func hasMirrors(_ registry: String) -> Bool {
@@ -69,7 +69,7 @@ extension RegistryClient {
         let silent: SilentRegistries? = configuration.visibility?.silent
         @Sendable func ask() async -> Consent {
             let error: RegistryError?
-            do { error = try await withTimeout(Self.consentPatience) { await askRegistry(image, file) } } catch {
+            do { error = try await withTimeout(Self.consentTimeout) { await askRegistry(image, file) } } catch {
                 if !Task.isCancelled { silent?.note(image.registry, isSilent: true) }
                 return .unknown
             }

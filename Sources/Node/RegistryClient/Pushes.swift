@@ -58,8 +58,8 @@ extension RegistryClient {
                 attempt += 1
                 let retries: Bool =
                     attempt <= configuration.retry.maxAttempts ? try await waits(for: error, attempt: attempt) : false
-                let patience: Duration = commitPatience(after: error.error, elapsed: elapsed, size: source.size)
-                if await hasArrived(digest, in: reference, within: patience) { return true }
+                let timeout: Duration = commitTimeout(after: error.error, elapsed: elapsed, size: source.size)
+                if await hasArrived(digest, in: reference, within: timeout) { return true }
                 guard retries else { throw error.error }
             }
         }
@@ -67,7 +67,7 @@ extension RegistryClient {
 
     /// The time for which a blob may still appear after its upload has failed. A proxy that gives up on a slow commit
     /// answers 504 or drops the connection, while the registry behind it goes on.
-    private func commitPatience(after error: RegistryError, elapsed: Duration, size: Int64) -> Duration {
+    private func commitTimeout(after error: RegistryError, elapsed: Duration, size: Int64) -> Duration {
         // A small blob is sent again sooner than it is waited for.
         guard size >= 1 << 20 else { return .zero }
         if error.status == 504 { return longWait / 10 + Self.commitTime(of: size) }

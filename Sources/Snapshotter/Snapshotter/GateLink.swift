@@ -28,7 +28,7 @@ final class GateLink: Sendable {
     /// Limit of calls under way at once. containerd has some dozens.
     private static let maxCalls = 1024
     /// Time that a call waits for a gate that is being replaced.
-    private static let patience = Duration.seconds(5)
+    private static let timeout = Duration.seconds(5)
     private static let helloSeconds = 5
     private static let pauseMilliseconds = 100
 
@@ -59,10 +59,10 @@ final class GateLink: Sendable {
     func ask(_ request: GateProtocol.Request, within limit: Duration) async throws(SnapshotError) -> GateProtocol.Event
     {
         let clock = ContinuousClock()
-        let end = clock.now + Self.patience
+        let end = clock.now + Self.timeout
         while state.withLock({ $0.socket == nil }) {
-            guard clock.now < end else { throw Self.away }
-            do { try await Task.sleep(for: .milliseconds(10)) } catch { throw Self.away }
+            guard clock.now < end else { throw Self.unavailable }
+            do { try await Task.sleep(for: .milliseconds(10)) } catch { throw Self.unavailable }
         }
         let result = await withCheckedContinuation { continuation in
             let deadline = Monotonic.now.adding(milliseconds: Int(limit / .milliseconds(1)))
@@ -72,7 +72,7 @@ final class GateLink: Sendable {
                 state.calls[state.next] = Call(answer: continuation, deadline: deadline)
                 return (socket, state.next)
             }
-            guard let opened else { return continuation.resume(returning: .failure(Self.away)) }
+            guard let opened else { return continuation.resume(returning: .failure(Self.unavailable)) }
             let isSent = try? opened.socket.trySend(GateProtocol.encode(request, number: opened.number))
             // The thread that reads from the socket then fails all calls.
             if isSent != true { opened.socket.shutdown() }
@@ -80,7 +80,7 @@ final class GateLink: Sendable {
         return try result.get()
     }
 
-    private static let away = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
+    private static let unavailable = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
 
     /// Not nil if the gate keeps an image mounted for this connection, so that it need not be asked again.
     func held(_ image: Digest) -> Held? { state.withLock { $0.held[image] } }
@@ -157,7 +157,7 @@ final class GateLink: Sendable {
             defer { state = State(next: state.next) }
             return Array(state.calls.values)
         }
-        for call in calls { call.answer.resume(returning: .failure(Self.away)) }
+        for call in calls { call.answer.resume(returning: .failure(Self.unavailable)) }
         logger.warning("connection to chunkgate ended")
     }
 

@@ -20,7 +20,7 @@ final class AgentGuard: Sendable {
     /// Runs until it is cancelled.
     func followAgent() async throws {
         let start = ContinuousClock.now
-        var declaring = Chore("cannot tell chunksnap that chunkd is absent", logger)
+        var declaring = FailureLog("cannot tell chunksnap that chunkd is absent", logger)
         while true {
             let hasAnswered = await probe.reaction() == .answered
             let (before, after) = watch.withLock { watch in
@@ -43,15 +43,15 @@ final class AgentGuard: Sendable {
     func tendContainerd(releasesPulls: Bool) async throws {
         var pulls = KilledPulls(socket: containerd, logger: logger)
         var images = IncompleteImages(socket: containerd, logger: logger)
-        var releasing = Chore("cannot release the leases of interrupted pulls", logger)
-        var forgetting = Chore("cannot forget incomplete images", logger)
+        var releasing = FailureLog("cannot release the leases of interrupted pulls", logger)
+        var removalFailures = FailureLog("cannot forget incomplete images", logger)
         while true {
             let isAbsent = watch.withLock { $0.condition == .absent } && absence.isDeclared
             if isAbsent {
                 do {
                     try await images.forget()
-                    forgetting.succeeded()
-                } catch { forgetting.failed(error) }
+                    removalFailures.succeeded()
+                } catch { removalFailures.failed(error) }
             } else {
                 images = IncompleteImages(socket: containerd, logger: logger)
             }

@@ -3,7 +3,7 @@ struct AgentWatch {
     enum Condition {
         case present
         /// It does not respond, and may be restarting.
-        case away
+        case unavailable
         case absent
     }
 
@@ -11,14 +11,14 @@ struct AgentWatch {
     static let defaultLimit = Duration.seconds(180)
 
     private let limit: Duration
-    private(set) var condition = Condition.away
-    private var awaySince: Duration?
+    private(set) var condition = Condition.unavailable
+    private var unavailableSince: Duration?
 
     init(limit: Duration) { self.limit = limit }
 
     mutating func observe(hasAnswered: Bool, now: Duration) {
-        awaySince = hasAnswered ? nil : awaySince ?? now
-        condition = awaySince.map { now - $0 >= limit ? .absent : .away } ?? .present
+        unavailableSince = hasAnswered ? nil : unavailableSince ?? now
+        condition = unavailableSince.map { now - $0 >= limit ? .absent : .unavailable } ?? .present
     }
 
     /// Time until the next probe.

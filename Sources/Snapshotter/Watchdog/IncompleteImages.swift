@@ -47,12 +47,12 @@ struct IncompleteImages {
             let mayRun =
                 tasks.contains(container.id) || starting.contains(container.id)
                 || container.labels["io.cri-containerd.kind"] != "container"
-            return Forgetting.Container(snapshot: container.snapshotKey, mayRun: mayRun)
+            return RemovalPlan.Container(snapshot: container.snapshotKey, mayRun: mayRun)
         }
         let parents = Dictionary(try await client.snapshots(of: Self.snapshotter).map { ($0.name, $0.parent) }) { $1 }
         let candidates = Set(tops.values).union(containers.compactMap { parents[$0.snapshot] }).subtracting([""])
         let incomplete = try await incomplete(among: candidates, leased)
-        let plan = Forgetting(tops: tops, containers: containers, parents: parents, incomplete: incomplete)
+        let plan = RemovalPlan(tops: tops, containers: containers, parents: parents, incomplete: incomplete)
         for name in plan.images {
             try await client.removeImage(name)
             logger.warning(

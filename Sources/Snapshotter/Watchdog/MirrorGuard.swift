@@ -14,16 +14,16 @@ struct MirrorGuard {
     private var watch = MirrorWatch()
     /// The state that all hosts files are known to have.
     private var written: Bool?
-    private var writing: Chore
-    private var ending: Chore
+    private var writing: FailureLog
+    private var ending: FailureLog
 
     init(_ address: TCPAddress, agent: UInt32, hostsDirectory: String?, containerd: String, logger: Logger) {
         (self.address, self.logger) = (address, logger)
         self.containerd = ContainerdProcess(socket: containerd)
         bypass = hostsDirectory.map(MirrorBypass.init)
         probe = MirrorProbe(address, agent: agent)
-        writing = Chore("cannot change containerd's hosts files", logger)
-        ending = Chore("cannot end containerd's connections to the mirror's port", logger)
+        writing = FailureLog("cannot change containerd's hosts files", logger)
+        ending = FailureLog("cannot end containerd's connections to the mirror's port", logger)
     }
 
     mutating func run() -> Never {

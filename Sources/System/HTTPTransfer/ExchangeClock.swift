@@ -61,7 +61,7 @@ struct ExchangeClock {
     }
 
     private func namingTime(_ hasOld: Bool) -> Duration {
-        hasOld ? min(NameTable.patience, timeouts.connect) : timeouts.connect
+        hasOld ? min(NameTable.timeout, timeouts.connect) : timeouts.connect
     }
 
     /// Returns the timeout that has run out, if one has. Starts the next progress window when enough bytes came in the

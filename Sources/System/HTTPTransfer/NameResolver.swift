@@ -42,7 +42,7 @@ package final class NameResolver: Sendable {
     }
 
     /// Notes that no connection could be made to the addresses of a name.
-    func doubt(_ name: String) { state.withLock { $0.table.doubt(name, now: now) } }
+    func requestRefresh(_ name: String) { state.withLock { $0.table.requestRefresh(name, now: now) } }
 
     /// Looks up a name, and then the names that waited for the thread.
     private func start(_ name: String) {

@@ -10,7 +10,7 @@ struct NameTable {
     static let current = Duration.seconds(300)
     /// Time that an exchange waits for a look-up when there is an old answer ("client response timer", RFC 8767 section
     /// 5).
-    static let patience = Duration.seconds(1)
+    static let timeout = Duration.seconds(1)
     /// Answers older than this are forgotten ("maximum stale timer": one to three days).
     static let kept = Duration.seconds(86_400)
     /// After a failure an old answer is used for this long before the name is looked up again.
@@ -34,7 +34,7 @@ struct NameTable {
         /// The time when the last look-up failed, if it did.
         var failed: Duration?
         /// No connection could be made to these addresses.
-        var isDoubted = false
+        var needsRefresh = false
     }
 
     private var entries: [String: Entry] = [:]
@@ -47,7 +47,7 @@ struct NameTable {
         var entry = entries[name] ?? Entry()
         if now - entry.answered >= Self.kept { entry.addresses = [] }
         let (isKnown, age) = (!entry.addresses.isEmpty, now - entry.answered)
-        if isKnown, age < Self.fresh, !entry.isDoubted { return .known(entry.addresses) }
+        if isKnown, age < Self.fresh, !entry.needsRefresh { return .known(entry.addresses) }
         let rests = isKnown && entry.failed.map { now - $0 < Self.pause } ?? false
         if entry.asked == nil, !rests {
             makeRoom()
@@ -56,8 +56,8 @@ struct NameTable {
         }
         entries[name] = entry
         guard isKnown else { return .wait(old: []) }
-        let isSilent = entry.failed != nil || entry.asked.map { now - $0 >= Self.patience } ?? false
-        return isSilent || age < Self.current && !entry.isDoubted
+        let isSilent = entry.failed != nil || entry.asked.map { now - $0 >= Self.timeout } ?? false
+        return isSilent || age < Self.current && !entry.needsRefresh
             ? .known(entry.addresses) : .wait(old: entry.addresses)
     }
 
@@ -84,10 +84,10 @@ struct NameTable {
     }
 
     /// Notes that no connection could be made to the addresses of a name. The name may have other addresses by now.
-    mutating func doubt(_ name: String, now: Duration) {
+    mutating func requestRefresh(_ name: String, now: Duration) {
         // After a very recent answer, a new look-up would only repeat it.
-        guard let entry = entries[name], now - entry.answered >= Self.patience else { return }
-        entries[name]?.isDoubted = true
+        guard let entry = entries[name], now - entry.answered >= Self.timeout else { return }
+        entries[name]?.needsRefresh = true
     }
 
     /// Forgets the oldest answers; names that are being looked up stay.

@@ -197,7 +197,7 @@ final class TransferLoop {
             if case .failure(let error) = outcome, [.connect, .connectTimeout].contains(error.code),
                 let name = exchange.host?.name
             {
-                names.doubt(name)
+                names.requestRefresh(name)
             }
             if case .failure(let error) = outcome, error.code == .certificate, retryWithAllAuthorities(exchange) {
                 continue

@@ -3,8 +3,8 @@ import ClusterSimulator
 import TestSupport
 import Testing
 
-/// The real scheduler, peer selection, index and upload desk on small simulated clusters; `make simulate` does the same
-/// with a thousand nodes.
+/// The real scheduler, peer selection, index and upload admission on small simulated clusters; `make simulate` does the
+/// same with a thousand nodes.
 @Suite struct DistributionSimulationTests {
     private let seed: UInt64 = SeededGenerator.seedOfThisRun() % (1 << 32)
 

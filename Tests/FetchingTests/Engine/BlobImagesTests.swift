@@ -15,11 +15,11 @@ import Testing
 
     private let index: ChunkIndex
     private var sources = SourceTable(registries: NoSource(), stores: [], peers: nil)
-    private var blob: BlobBook.Entry
+    private var blob: FetchBlobTable.Entry
 
     init() throws {
         index = try ChunkIndex(chunks: (1...4).map { (UInt64($0 * 4096), Self.digest("chunk \($0)")) })
-        blob = BlobBook.Entry(id: BlobID(0), key: BlobKey(blob: Self.digest("base"), index: Self.digest("index")))
+        blob = FetchBlobTable.Entry(id: BlobID(0), key: BlobKey(blob: Self.digest("base"), index: Self.digest("index")))
     }
 
     private static func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }

@@ -56,7 +56,7 @@ import Zstandard
     private static let chunkSize = 4096
     private let metrics = AgentMetrics()
     private let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
-    private var book = BlobBook()
+    private var blobTable = FetchBlobTable()
     private var sources = SourceTable(
         registries: FixedSource(), stores: [("store/a", FixedSource()), ("store/b", FixedSource())], peers: nil)
     private var scheduler = FetchScheduler()
@@ -70,7 +70,7 @@ import Zstandard
         let name = try digest(number)
         let size = UInt64(4 * Self.chunkSize)
         let index = try ChunkIndex(chunks: (1...4).map { (UInt64($0 * Self.chunkSize), try digest(100 + $0)) })
-        let id = book.attach(
+        let id = blobTable.attach(
             BlobAttachment(
                 key: BlobKey(blob: name, index: name), handle: UInt32(number), chunkCount: 4, rawSize: size,
                 residency: [resident]))
@@ -78,7 +78,7 @@ import Zstandard
             layout: BlobLayout(raw: index),
             origins: [ImageOrigin(reference: try Reference("one.example/app:1"), provenAt: 1)],
             stored: Descriptor(mediaType: "", digest: name, size: size), form: .chunks(.raw), manifest: name)
-        sources.add(description, isMounted: true, to: &book[id])
+        sources.add(description, isMounted: true, to: &blobTable[id])
         scheduler.register(id, description.layout)
         return id
     }
@@ -90,11 +90,11 @@ import Zstandard
     @Test mutating func storesComeFirstAndLayerSourcesLast() throws {
         let blob = try addBlob(1)
         let found = [try digest(1): [try Reference("two.example/other")]]
-        let isNew = (0..<2).map { _ in sources.add(layerSources: found, to: &book[blob]) }
+        let isNew = (0..<2).map { _ in sources.add(layerSources: found, to: &blobTable[blob]) }
         #expect(isNew == [true, false])
-        let origins = sources.origins(of: book[blob]).map(\.origin)
+        let origins = sources.origins(of: blobTable[blob]).map(\.origin)
         #expect(
-            origins.map { sources.name(of: .registry($0.origin), book[blob]) }
+            origins.map { sources.name(of: .registry($0.origin), blobTable[blob]) }
                 == ["store/a", "store/b", "registry/one.example", "registry/two.example"])
         #expect(origins.last?.isProven == false)
         #expect(sources.storeNames == ["store/a", "store/b"])
@@ -102,12 +102,12 @@ import Zstandard
 
     @Test mutating func thousandsOfImagesAndRepositoriesLeaveOnlyWhatTheBaseNeeds() throws {
         let base = try addBlob(1)
-        let given = try #require(book[base].description)
-        let before: Int = book.footprint
+        let given = try #require(blobTable[base].description)
+        let before: Int = blobTable.footprint
         for number in 0..<5000 {
             let name: Digest = SHA256.hash(Array("\(number)".utf8))
             let reference = try Reference("one.example/app\(number)")
-            let own = book.attach(
+            let own = blobTable.attach(
                 BlobAttachment(
                     key: BlobKey(blob: name, index: name), handle: UInt32(100 + number), chunkCount: 4, rawSize: 1,
                     residency: [0]))
@@ -115,19 +115,19 @@ import Zstandard
                 let description = BlobDescription(
                     layout: given.layout, origins: [ImageOrigin(reference: reference, provenAt: 1)], stored: stored,
                     form: given.form, manifest: name)
-                book.changeImages(of: id) { sources.add(description, isMounted: true, to: &$0) }
+                blobTable.changeImages(of: id) { sources.add(description, isMounted: true, to: &$0) }
             }
-            _ = sources.add(layerSources: [given.stored.digest: [reference]], to: &book[base])
-            book.noteAccess(ChunkKey(own, 0), isMiss: true, now: .zero)
-            book.changeImages(of: base) { $0.images.remove(name) }
-            book.remove(own)
+            _ = sources.add(layerSources: [given.stored.digest: [reference]], to: &blobTable[base])
+            blobTable.noteAccess(ChunkKey(own, 0), isMiss: true, now: .zero)
+            blobTable.changeImages(of: base) { $0.images.remove(name) }
+            blobTable.remove(own)
             // A late answer for the blob must not bring it back.
-            book[own].setResident(0)
-            _ = sources.sweep(&book)
+            blobTable[own].setResident(0)
+            _ = sources.sweep(&blobTable)
             try #require(sources.repositories.count < RepositoryTable.leastSweep)
         }
-        #expect(book.count == 1 && book.footprint <= before + 1)
-        let names = book[base].images.sources.map { sources.repositories[$0.origin.origin]?.name }
+        #expect(blobTable.count == 1 && blobTable.footprint <= before + 1)
+        let names = blobTable[base].images.sources.map { sources.repositories[$0.origin.origin]?.name }
         #expect(names == ["one.example/app"] + (4992..<5000).reversed().map { "one.example/app\($0)" })
     }
 
@@ -142,8 +142,8 @@ import Zstandard
         let scratch = try TemporaryDirectory()
         let locator = ChunkLocator(catalogue: try Catalogue(path: scratch.path + "/db"), peers: nil, metrics: metrics)
         let (wanted, absent, resident) = (try addBlob(1), try addBlob(2), try addBlob(3, resident: 1))
-        let locations = [wanted, absent, resident].map { ChunkLocation(blob: book[$0].key, chunk: 0) }
-        let located = locator.sources(for: [(ChunkKey(wanted, 0), locations)], book, scheduler)
+        let locations = [wanted, absent, resident].map { ChunkLocation(blob: blobTable[$0].key, chunk: 0) }
+        let located = locator.sources(for: [(ChunkKey(wanted, 0), locations)], blobTable, scheduler)
         #expect(located.map(\.sources) == [[.local(ChunkKey(resident, 0)), .registry]])
     }
 
@@ -151,11 +151,11 @@ import Zstandard
 
     @Test mutating func aRangeFillsTheGateAndReturnsItsOutcome() throws {
         let blob = try addBlob(1)
-        let description = try #require(book[blob].description)
+        let description = try #require(blobTable[blob].description)
         let (mine, theirs) = try PacketSocket.pair()
         try theirs.setReceiveTimeout(seconds: 10)
         let gate = GateConnection(number: 1, socket: mine)
-        let results = FetchPipeline()
+        let results = FetchEventQueue()
         let arena = try Arena(slotSize: Self.chunkSize, slotCount: SlotPool.Limits().slots)
         var runner = RangeRunner(
             arena: arena, decoders: try DecodePool(threads: 0), results: results, metrics: metrics, logger: logger)
@@ -163,7 +163,8 @@ import Zstandard
             id: 7, blob: blob, source: .registry, chunks: 2..<3, stored: description.layout.storedRange(of: 2..<3),
             rank: .demand, bypassCaches: false, repair: false, wait: .zero)
         let request = SourceRequest(
-            plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
+            plan: plan, blob: blobTable[blob].key, description: description, reference: description.reference,
+            trace: nil)
         let source = FixedSource(
             bytes: [UInt8](repeating: 9, count: Self.chunkSize), end: RangeEnd("fixed", usesCheckpoints: false),
             isThrottled: true)
@@ -196,10 +197,10 @@ import Zstandard
 
     @Test mutating func theFramesOfAPeerAreDecodedAndABadOneNeverReachesTheGate() throws {
         let blob = try addBlob(1)
-        let description = try #require(book[blob].description)
+        let description = try #require(blobTable[blob].description)
         let (mine, theirs) = try PacketSocket.pair()
         try theirs.setReceiveTimeout(seconds: 30)
-        let results = FetchPipeline()
+        let results = FetchEventQueue()
         let arena = try Arena(slotSize: Self.chunkSize, slotCount: SlotPool.Limits().slots)
         var runner = RangeRunner(
             arena: arena, decoders: try DecodePool(threads: 1), results: results, metrics: metrics, logger: logger)
@@ -214,7 +215,8 @@ import Zstandard
             try frame(10), [UInt8](repeating: 11, count: Self.chunkSize), try frame(12, count: 1 << 20), try frame(13),
         ])
         let request = SourceRequest(
-            plan: plan, blob: book[blob].key, description: description, reference: description.reference, trace: nil)
+            plan: plan, blob: blobTable[blob].key, description: description, reference: description.reference,
+            trace: nil)
         let gate = GateConnection(number: 1, socket: mine)
         let isStarted = runner.start(request, from: source, to: gate, handle: 1, now: .zero)
         try #require(isStarted)
@@ -246,12 +248,12 @@ import Zstandard
         let outage = FetchLimits.Outage(deadline: .seconds(600), gateDeadline: .seconds(30))
         var misses = MissTracker(recorder: SpanRecorder(), metrics: metrics, logger: logger)
         _ = scheduler.handle(.miss(key), now: .zero)
-        misses.noteMiss(key, of: book[key.blob], now: .zero)
+        misses.noteMiss(key, of: blobTable[key.blob], now: .zero)
         // A second reader of the chunk does not restart the clock.
-        misses.noteMiss(key, of: book[key.blob], now: .seconds(4))
+        misses.noteMiss(key, of: blobTable[key.blob], now: .seconds(4))
         let answers = [0, 4, 5, 6, 10].map { misses.needsExtension(outage, scheduler, now: .seconds($0)) }
         #expect(answers == [false, false, true, false, true])
-        misses.noteSettled(key, of: book[key.blob], true, .registry, sources, now: .seconds(11))
+        misses.noteSettled(key, of: blobTable[key.blob], true, .registry, sources, now: .seconds(11))
         #expect(misses.nextCheck == nil)
     }
 
@@ -260,11 +262,11 @@ import Zstandard
     @Test mutating func neighborsOfAMissAreFetchedOnlyFromADistantSourceAndWithoutATrace() throws {
         let blob = try addBlob(1, resident: 0b0001)
         func around(_ chunk: Int, _ roundTrip: RoundTrip) -> [Int] {
-            book[blob].readAround(chunk, .init(), roundTrip) { $0 == ChunkKey(blob, 2) }
+            blobTable[blob].readAround(chunk, .init(), roundTrip) { $0 == ChunkKey(blob, 2) }
         }
         #expect(around(1, .negligible) == [])
         #expect(around(1, RoundTrip(chunks: 8)) == [3])
-        book[blob].setTraced(1..<2)
+        blobTable[blob].setTraced(1..<2)
         #expect(around(1, RoundTrip(chunks: 8)) == [])
     }
 
@@ -284,14 +286,14 @@ import Zstandard
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
         bulk.start(
             .init(
-                id: 1, kind: .prefetch, portions: [.init(book[blob].key)], delay: .seconds(1),
-                completion: { result in outcome.withLock { $0 = result } }), &book, now: .zero)
+                id: 1, kind: .prefetch, portions: [.init(blobTable[blob].key)], delay: .seconds(1),
+                completion: { result in outcome.withLock { $0 = result } }), &blobTable, now: .zero)
         #expect(bulk.due(at: .zero).isEmpty && bulk.due(at: .seconds(1)) == [0])
-        #expect(bulk.batch(of: 0, book, scheduler, Recordings(), now: .seconds(1))?.keys == keys(blob, 1, 3))
+        #expect(bulk.batch(of: 0, blobTable, scheduler, Recordings(), now: .seconds(1))?.keys == keys(blob, 1, 3))
         for (chunk, isResident) in [(1, true), (3, false)] {
             #expect(outcome.withLock { $0 == nil })
-            bulk.noteSettled(ChunkKey(blob, chunk), isResident, .registry, book, now: .seconds(2))
-            bulk.endFinished(book, now: .seconds(2))
+            bulk.noteSettled(ChunkKey(blob, chunk), isResident, .registry, blobTable, now: .seconds(2))
+            bulk.endFinished(blobTable, now: .seconds(2))
         }
         let result = try #require(outcome.withLock { $0 })
         #expect(result.filled == 1 && result.failed == 1 && result.fetchedBytes == Self.chunkSize)
@@ -302,7 +304,8 @@ import Zstandard
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
         for id: UInt64 in 1...1000 {
             bulk.start(
-                .init(id: id, kind: .hydration, portions: [.init(book[blob].key)], delay: .seconds(60)), &book,
+                .init(id: id, kind: .hydration, portions: [.init(blobTable[blob].key)], delay: .seconds(60)),
+                &blobTable,
                 now: .zero)
         }
         bulk.rotate(now: .zero)
@@ -317,8 +320,8 @@ import Zstandard
             bulk.rotate(now: now)
             let active: Int = bulk.activeCount
             #expect(active <= BulkJobs.maxHydrating)
-            for job in bulk.due(at: now) { _ = bulk.batch(of: job, book, scheduler, Recordings(), now: now) }
-            bulk.endFinished(book, now: now)
+            for job in bulk.due(at: now) { _ = bulk.batch(of: job, blobTable, scheduler, Recordings(), now: now) }
+            bulk.endFinished(blobTable, now: now)
             ended += active - bulk.activeCount
         }
         #expect(ended == 999 && bulk.nextStart == nil)
@@ -327,17 +330,19 @@ import Zstandard
     @Test mutating func hydrationWaitsForRecordingsAndForSpace() throws {
         let blob = try addBlob(1)
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
-        bulk.start(.init(id: 1, kind: .hydration, portions: [.init(book[blob].key)], delay: .zero), &book, now: .zero)
+        bulk.start(
+            .init(id: 1, kind: .hydration, portions: [.init(blobTable[blob].key)], delay: .zero), &blobTable, now: .zero
+        )
         var recordings = Recordings()
         // The first call begins the pacer's rest.
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .zero) == nil)
+        #expect(bulk.batch(of: 0, blobTable, scheduler, recordings, now: .zero) == nil)
         recordings.start(2, of: [blob])
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1)) == nil)
+        #expect(bulk.batch(of: 0, blobTable, scheduler, recordings, now: .seconds(1)) == nil)
         recordings.end(2)
         bulk.hydrationAllowed = []
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(1)) == nil)
+        #expect(bulk.batch(of: 0, blobTable, scheduler, recordings, now: .seconds(1)) == nil)
         bulk.hydrationAllowed = [1]
-        #expect(bulk.batch(of: 0, book, scheduler, recordings, now: .seconds(2))?.keys == keys(blob, 0, 1, 2, 3))
+        #expect(bulk.batch(of: 0, blobTable, scheduler, recordings, now: .seconds(2))?.keys == keys(blob, 0, 1, 2, 3))
     }
 
     /// The delay of the hydration, the second of the last new read, and the second of the first batch.
@@ -346,12 +351,13 @@ import Zstandard
         let blob = try addBlob(1)
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
         bulk.start(
-            .init(id: 1, kind: .hydration, portions: [.init(book[blob].key)], delay: .seconds(delay)), &book, now: .zero
+            .init(id: 1, kind: .hydration, portions: [.init(blobTable[blob].key)], delay: .seconds(delay)), &blobTable,
+            now: .zero
         )
         // The pacer rests during the first call that reaches it.
         let first = (1...20).first { second in
-            if second <= lastRead { book[blob].noteAccess(0, isMiss: false, now: .seconds(second)) }
-            return bulk.batch(of: 0, book, scheduler, Recordings(), now: .seconds(second)) != nil
+            if second <= lastRead { blobTable[blob].noteAccess(0, isMiss: false, now: .seconds(second)) }
+            return bulk.batch(of: 0, blobTable, scheduler, Recordings(), now: .seconds(second)) != nil
         }
         #expect(first == expected)
     }
@@ -360,13 +366,14 @@ import Zstandard
         let blob = try addBlob(1)
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)
         bulk.start(
-            .init(id: 1, kind: .replay, portions: [.init(book[blob].key, 0..<2)], delay: .zero, isLearned: true), &book,
+            .init(id: 1, kind: .replay, portions: [.init(blobTable[blob].key, 0..<2)], delay: .zero, isLearned: true),
+            &blobTable,
             now: .zero)
-        for _ in 0..<15 { for chunk in [0, 3] { book[blob].noteAccess(chunk, isMiss: true, now: .zero) } }
-        #expect(book[blob].isLikely(1, after: 0) && !book[blob].isLikely(2, after: 0))
-        #expect(book[blob].isLikely(3, after: 2))
-        book[blob].noteAccess(3, isMiss: true, now: .zero)
-        #expect(book[blob].isLikely(2, after: 0))
+        for _ in 0..<15 { for chunk in [0, 3] { blobTable[blob].noteAccess(chunk, isMiss: true, now: .zero) } }
+        #expect(blobTable[blob].isLikely(1, after: 0) && !blobTable[blob].isLikely(2, after: 0))
+        #expect(blobTable[blob].isLikely(3, after: 2))
+        blobTable[blob].noteAccess(3, isMiss: true, now: .zero)
+        #expect(blobTable[blob].isLikely(2, after: 0))
     }
 
     // MARK: - Recordings and Repairs
@@ -376,7 +383,7 @@ import Zstandard
         var recordings = Recordings()
         recordings.start(1, of: [blob])
         for key in keys(blob, 3, 0, 1, 3) + keys(other, 2) { recordings.noteAccess(key) }
-        let recorded = recordings.recorded(1, book)
+        let recorded = recordings.recorded(1, blobTable)
         #expect(recorded.runs == [.init(blob: 0, chunks: 3..<4), .init(blob: 0, chunks: 0..<2)])
         #expect(recorded.bytes == 3 * Self.chunkSize)
     }

@@ -122,7 +122,7 @@ struct World {
             return nodes[name]?.handle(.signed(record), now: now) ?? []
         case .changed(let member): write("\(name) sees \(member.record) \(member.state)")
         case .forgotten(let other): write("\(name) forgets \(other)")
-        case .conflict(let record), .namesake(let record): write("\(name) finds another \(record)")
+        case .conflict(let record), .nameConflict(let record): write("\(name) finds another \(record)")
         case .departed: write("\(name) may end")
         }
         return []

@@ -40,7 +40,7 @@ import Testing
         let content = try ContentStore(directory: directory.path + "/content")
         let gate = try GateClient(
             path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
-            pipeline: FetchPipeline(), logger: Logger(label: "test"))
+            fetchQueue: FetchEventQueue(), logger: Logger(label: "test"))
         let disk = try WorkQueue("test", threads: 1)
         let pair = LayerPair(stored: SHA256.hash([1]), content: SHA256.hash([2]))
         let checkpoints = try #require(GzipCheckpoints.file(.init(), chunks: [0..<4096], files: [], size: 2048))

@@ -78,7 +78,7 @@ import Testing
     }
 
     @Test func aResponseThatHasWaitedLongUsesOnlyAnIdleThread() {
-        #expect(admitted(request(.background, link: nil), waited: CompressionPolicy.patience.response) == 1)
+        #expect(admitted(request(.background, link: nil), waited: CompressionPolicy.timeout.response) == 1)
     }
 
     @Test mutating func anAbandonedJobMakesRoom() throws {

@@ -137,7 +137,8 @@ import Testing
         let holders = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
         shop.always(.busy(retryAfter: .milliseconds(1500), holders: holders))
         #expect(try await fetch(client, shop.request(0), node).0 == .busy(retryAfter: .seconds(2), holders: holders))
-        // This is the answer of a full upload desk. Rounded up to a second, the wait would be twenty times as long.
+        // This is the answer of a node without a free upload slot. Rounded up to a second, the wait would be twenty
+        // times as long.
         shop.always(.busy(retryAfter: .milliseconds(50), holders: []))
         #expect(try await fetch(client, shop.request(0), node).0 == .busy(retryAfter: .zero, holders: []))
         await client.shutDown()

@@ -31,7 +31,7 @@ import Testing
         let frame = try frames.frame()
         let decoded = try GossipCodec.decode(try GossipCodec.encode(frame))
         #expect(decoded.frame == frame)
-        #expect(decoded.passedOver == 0)
+        #expect(decoded.skipped == 0)
     }
 
     /// `Membership` fills its frames by this bound.
@@ -140,7 +140,7 @@ import Testing
         let newer = Self.bytes("0a03 9a0600" + "1203 9a0600" + "9a0603 616263" + "0a08 0d01000000 9a0600")
         let decoded = try GossipCodec.decode(newer)
         #expect(decoded.frame == GossipFrame(messages: [.ping(sequence: 1)]))
-        #expect(decoded.passedOver == 2)
+        #expect(decoded.skipped == 2)
     }
 
     @Test func aRecordWithFieldsOfANewerVersionIsPassedOnUnchanged() throws {
@@ -189,19 +189,19 @@ import Testing
 
     @Test func valuesBeyondTheirLimitsArePassedOver() throws {
         let name = "0a02 6121"  // "a!"
-        #expect(try GossipCodec.decode(Self.bytes("1206 1204" + name)).passedOver == 1)
+        #expect(try GossipCodec.decode(Self.bytes("1206 1204" + name)).skipped == 1)
         // A blob id of 31 bytes.
         let short = "2224" + "0a016e" + "121f" + String(repeating: "ee", count: 31)
-        #expect(try GossipCodec.decode(Self.bytes("1226" + short)).passedOver == 1)
+        #expect(try GossipCodec.decode(Self.bytes("1226" + short)).skipped == 1)
         // A record whose incarnation is before its boot, one that is empty, one that is none.
         for body in ["0a016e 1003 1802", "", "ff"] {
             let signed = SignedRecord(body: Self.bytes(body), signature: [], certificate: [])
             let item = [0x0A, UInt8(signed.bytes.count)] + signed.bytes
             let decoded = try GossipCodec.decode([0x12, UInt8(item.count)] + item)
-            #expect(decoded.frame.items.isEmpty && decoded.passedOver == 1, "\(body)")
+            #expect(decoded.frame.items.isEmpty && decoded.skipped == 1, "\(body)")
         }
         // Lists of different lengths in a summary.
-        #expect(try GossipCodec.decode(Self.bytes("0a0c 3a0a 1208 0000000000000000")).passedOver == 1)
+        #expect(try GossipCodec.decode(Self.bytes("0a0c 3a0a 1208 0000000000000000")).skipped == 1)
     }
 
     @Test func garbageIsAnErrorAndNeverATrap() throws {

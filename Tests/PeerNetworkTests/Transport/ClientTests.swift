@@ -143,7 +143,7 @@ import Testing
             if case .failure(let error) = await call(client, endpoint) { return error.code }
             return nil
         }
-        for _ in 0..<5 { #expect(try await code(full.endpoint.address) == .crowded) }
+        for _ in 0..<5 { #expect(try await code(full.endpoint.address) == .peerOverloaded) }
         let address = try #require(PeerAddress("127.0.0.1:\(stranger.port)"))
         #expect(try await code(address) == .handshake)
         await client.shutDown()

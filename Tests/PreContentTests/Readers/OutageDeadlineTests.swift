@@ -6,7 +6,8 @@ import Testing
 private func second(_ seconds: Double) -> Monotonic { Monotonic(nanoseconds: UInt64((1000 + seconds) * 1e9)) }
 
 @Suite("A deadline that chunkd extends") struct ExtendedDeadlineTests {
-    private var deadline: ReaderDeadline = ReaderDeadline(connectedMilliseconds: 30_000, awayMilliseconds: 120_000)
+    private var deadline: ReaderDeadline = ReaderDeadline(
+        connectedMilliseconds: 30_000, unavailableMilliseconds: 120_000)
 
     init() { deadline.agentArrived(at: second(-500)) }
 

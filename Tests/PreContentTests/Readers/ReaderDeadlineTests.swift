@@ -9,7 +9,7 @@ import Testing
     }
 
     /// 30 s with chunkd, 120 s without.
-    private var deadline = ReaderDeadline(connectedMilliseconds: 30_000, awayMilliseconds: 120_000)
+    private var deadline = ReaderDeadline(connectedMilliseconds: 30_000, unavailableMilliseconds: 120_000)
 
     private func isOverdue(since: Double, at now: Double) -> Bool {
         Self.second(since) < deadline.cutoff(at: Self.second(now))

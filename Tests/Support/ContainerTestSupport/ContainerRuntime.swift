@@ -43,10 +43,10 @@ package struct ContainerRuntime: Sendable {
     /// Tries again while a service is unavailable, as the kubelet does. containerd needs some seconds to reconnect to a
     /// snapshotter that was away.
     private func persisting<Reply: Sendable>(
-        _ patience: Duration, _ body: () async throws -> Reply
+        _ timeout: Duration, _ body: () async throws -> Reply
     ) async throws -> Reply {
         let clock = ContinuousClock()
-        let end = clock.now + patience
+        let end = clock.now + timeout
         while true {
             do { return try await body() } catch let error as RPCError where error.code == .unavailable {
                 guard clock.now < end else { throw error }
@@ -66,10 +66,10 @@ package struct ContainerRuntime: Sendable {
     /// Pulls an image. Returns its id.
     /// - Parameters:
     ///   - pod: the pod that it is for, as the kubelet says. containerd then knows the runtime class.
-    ///   - patience: the time to try again while containerd cannot reach its snapshotter.
+    ///   - timeout: the time to try again while containerd cannot reach its snapshotter.
     @discardableResult
     package func pull(
-        _ image: String, for pod: Pod? = nil, username: String = "", password: String = "", patience: Duration = .zero
+        _ image: String, for pod: Pod? = nil, username: String = "", password: String = "", timeout: Duration = .zero
     ) async throws -> String {
         var request = CRIPullImageRequest()
         request.image.image = image
@@ -78,7 +78,7 @@ package struct ContainerRuntime: Sendable {
             request.auth.username = username
             request.auth.password = password
         }
-        return try await persisting(patience) {
+        return try await persisting(timeout) {
             let answer: CRIPullImageResponse = try await images("PullImage", request)
             return answer.imageRef
         }
@@ -127,10 +127,10 @@ package struct ContainerRuntime: Sendable {
     /// - Parameters:
     ///   - command: replaces the image's entrypoint, unless it is empty.
     ///   - arguments: replace the image's cmd, unless they are empty.
-    ///   - patience: the time to try again while containerd cannot reach its snapshotter.
+    ///   - timeout: the time to try again while containerd cannot reach its snapshotter.
     package func start(
         _ name: String, of image: String, in pod: Pod, command: [String] = [], arguments: [String] = [],
-        patience: Duration = .zero
+        timeout: Duration = .zero
     ) async throws -> String {
         let create = CRICreateContainerRequest.with {
             $0.podSandboxID = pod.id
@@ -142,7 +142,7 @@ package struct ContainerRuntime: Sendable {
             $0.config.logPath = name + ".log"
             $0.config.linux.securityContext.namespaceOptions.network = .node
         }
-        return try await persisting(patience) { try await start(create) }
+        return try await persisting(timeout) { try await start(create) }
     }
 
     private func start(_ create: CRICreateContainerRequest) async throws -> String {

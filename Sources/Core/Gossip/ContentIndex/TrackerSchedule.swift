@@ -4,8 +4,8 @@ import ChunkModel
 package enum TrackerSchedule {
     /// Limits of a mount's wait for trackers: for all of them together, and for one. They are short, since the registry
     /// can serve the mount as well: peers only save its traffic.
-    package static let trackersPatience = Duration.milliseconds(800)
-    package static let trackerPatience = Duration.milliseconds(400)
+    package static let trackersTimeout = Duration.milliseconds(800)
+    package static let trackerTimeout = Duration.milliseconds(400)
     /// Trackers are asked again after these pauses, since nodes that mount at the same moment reach them one by one.
     /// `turn` is the tracker's place after the one that was asked first.
     package static let again: [(pause: Duration, turn: Int)] = [

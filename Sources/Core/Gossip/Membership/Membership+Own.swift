@@ -64,7 +64,7 @@ extension Membership {
     mutating func receiveUnderOwnName(_ frame: GossipFrame) {
         for case .record(let record) in frame.items.prefix(MembershipLimits.maxItemsPerFrame)
         where record.name == own.name && isOfAnotherProcess(record) {
-            output.directives.append(.namesake(record))
+            output.directives.append(.nameConflict(record))
             // The answer tells the other node too. It has no message, so it is not answered in turn.
             if !frame.messages.isEmpty {
                 sendOutside(GossipFrame(items: [.record(own)]), to: Destination(name: own.name, address: nil))

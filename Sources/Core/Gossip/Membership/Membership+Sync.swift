@@ -148,15 +148,15 @@ extension Membership {
             let wanted = Set(wants.prefix(MembershipLimits.maxWants))
             var budget = allowance(now)
             var items: [GossipItem] = []
-            var isCut = false
+            var isTruncated = false
             for slot in table.slots.indices {
                 guard let entry = table[slot], wanted.contains(entry.record.nameHash) else { continue }
-                if !add(everything(of: slot, entry), to: &items, &budget) { isCut = true }
+                if !add(everything(of: slot, entry), to: &items, &budget) { isTruncated = true }
             }
             spend(items)
             // The other node must continue if this exchange covered only a part of the differences.
             if !items.isEmpty {
-                answer(.syncReply(wants: [], isPartial: isCut || !syncCoveredAll), items: items, to: from)
+                answer(.syncReply(wants: [], isPartial: isTruncated || !syncCoveredAll), items: items, to: from)
             }
         }
         // The next exchange is with a random member, since other members know the missing records too. A node that

@@ -46,7 +46,7 @@ package struct Membership: Sendable {
         /// A member has a newer record of our name: from another node, or from an earlier process if our clock went back.
         case conflict(NodeRecord)
         /// Another process with a certificate for our name has sent us its record itself, so it is running.
-        case namesake(NodeRecord)
+        case nameConflict(NodeRecord)
         /// Our goodbye has been gossiped; the process may end.
         case departed
     }

@@ -5,10 +5,10 @@ import LinuxSystem
 /// Keeps chunkd's ports from other users while chunkd is away, since containerd sends registry passwords to the port of
 /// the mirror.
 ///
-/// The sockets held never listen (`PortReservation`), so nothing comes in from the network. The keeper and systemd hold
-/// them.
+/// The sockets held never listen (`PortReservation`), so nothing comes in from the network. The supervisor and systemd
+/// hold them.
 struct KeptPorts: Sendable {
-    let keeper: KeeperClient
+    let supervisor: SupervisorClient
 
     /// Holds these reservations and drops all others.
     func keep(_ files: [File]) -> GateProtocol.Event {
@@ -18,8 +18,8 @@ struct KeptPorts: Sendable {
             return .refused(EINVAL, message)
         }
         do throws(SystemError) {
-            for (name, file) in zip(KeptName.ports, files) { try keeper.store(name, file) }
-            for name in KeptName.ports.dropFirst(files.count) { try keeper.drop(name) }
+            for (name, file) in zip(KeptName.ports, files) { try supervisor.store(name, file) }
+            for name in KeptName.ports.dropFirst(files.count) { try supervisor.drop(name) }
             return .done()
         } catch {
             return .refused(error.errno, "\(error)")

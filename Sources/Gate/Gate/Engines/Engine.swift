@@ -10,7 +10,7 @@ protocol Engine: Sendable {
     /// Adopts the descriptors of an earlier worker, or opens new ones.
     init(_ context: EngineContext) throws(SystemError)
     /// Hands the descriptors to the supervisor, which relies on them from the last one on: it has all or none.
-    func keep(_ keeper: KeeperClient) throws(SystemError)
+    func keep(_ supervisor: SupervisorClient) throws(SystemError)
 
     /// The kernel interface, for the log.
     var name: String { get }
@@ -68,7 +68,7 @@ struct EngineContext {
     /// The descriptors that the supervisor held for this worker.
     var kept: [String: File]
     let journal: AccessJournal
-    let keeper: KeeperClient
+    let supervisor: SupervisorClient
     let log: GateLog
     let counters: GateCounters = GateCounters()
     let outbox: Outbox = Outbox()

@@ -25,7 +25,8 @@ final class ImageAdmin: Sendable {
         mounts = ImageMounts(
             store: store, blobs: blobs, engine: engine, syncer: syncer, counters: context.counters, log: log)
         remover = ImageRemover(
-            store: store, blobs: blobs, mounts: mounts, engine: engine, keeper: context.keeper, syncer: syncer, log: log
+            store: store, blobs: blobs, mounts: mounts, engine: engine, supervisor: context.supervisor, syncer: syncer,
+            log: log
         )
         opener = ImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, log: log)
         reports = ImageReports(store: store, blobs: blobs, mounts: mounts, taints: taints, log: log)

@@ -9,7 +9,7 @@ struct ImageRemover {
     let blobs: BlobTable
     let mounts: ImageMounts
     let engine: any Engine
-    let keeper: KeeperClient
+    let supervisor: SupervisorClient
     let syncer: Syncer
     let log: GateLog
     let newLayers: NewLayers = NewLayers()
@@ -123,7 +123,7 @@ struct ImageRemover {
         do throws(SystemError) {
             if let served { try engine.unmark(served.blob.data, in: served.shard) }
             // The file's mark goes when the last descriptor is closed.
-            for name in blob.keptNames { try keeper.drop(name) }
+            for name in blob.keptNames { try supervisor.drop(name) }
         } catch { throw StoreError(error, "release a removed blob") }
         return served != nil
     }

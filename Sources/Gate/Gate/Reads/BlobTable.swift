@@ -13,9 +13,9 @@ final class BlobTable: Sendable {
 
     /// Limit of images on disk. Each takes one frame of the answer to `list`, and all frames must fit in the outbox.
     private static let maxImages = 4096
-    /// Limit of open blobs. The keeper holds two descriptors per blob, besides the groups, the journal and two
+    /// Limit of open blobs. The supervisor holds two descriptors per blob, besides the groups, the journal and two
     /// listeners.
-    private static let maxBlobs = (KeeperProtocol.maxKept - 64) / 2
+    private static let maxBlobs = (SupervisorProtocol.maxKept - 64) / 2
     /// Limit of chunks in all open blobs. Each takes 4 bytes for its end and 3 bits for its state, so 70 MB of memory.
     /// In chunks of 512 KiB this is 8 TiB.
     private static let maxChunks = 16 << 20

@@ -2,19 +2,19 @@ import LinuxSystem
 import PreContent
 import Synchronization
 
-/// The latest extension of the deadline, in a memory file that the keeper holds. Without it, a working process that
+/// The latest extension of the deadline, in a memory file that the supervisor holds. Without it, a working process that
 /// takes over during an outage would deny the readers that have waited for minutes before chunkd has reconnected.
 ///
 /// The file has two 64-bit numbers in the machine's byte order: the time in monotonic nanoseconds, and the milliseconds.
 final class KeptExtension: Sendable {
     static let name: String = "deadline"
 
-    private let keeper: KeeperClient
+    private let supervisor: SupervisorClient
     /// Nil until the first extension.
     private let file: Mutex<File?>
 
-    init(kept: File?, keeper: KeeperClient) {
-        self.keeper = keeper
+    init(kept: File?, supervisor: SupervisorClient) {
+        self.supervisor = supervisor
         file = Mutex(kept)
     }
 
@@ -38,7 +38,7 @@ final class KeptExtension: Sendable {
         let target: File = if let known { known } else { try File.memory(name: Self.name) }
         try target.writeAll(numbers.withUnsafeBytes { Array($0) }, at: 0)
         guard known == nil else { return }
-        try keeper.store(Self.name, target)
+        try supervisor.store(Self.name, target)
         file.withLock { $0 = target }
     }
 }

@@ -4,17 +4,18 @@ import LinuxSystem
 /// The socket that containerd calls for snapshots, and the directory in which all sockets lie.
 ///
 /// containerd mounts, as root, what it is told on this socket, and chunkd may make sockets in the same directory. So
-/// root makes this one before chunkd can. The keeper holds it: it stays while chunksnap or this process is replaced,
-/// and calls wait in its queue. This process never accepts on it. Connections are refused until chunksnap listens.
+/// root makes this one before chunkd can. The supervisor holds it: it stays while chunksnap or this process is
+/// replaced, and calls wait in its queue. This process never accepts on it. Connections are refused until chunksnap
+/// listens.
 enum ContainerdSocket {
     /// Returns the kept socket if it still lies at `path`, else a new one.
     static func find(
-        _ path: String, in runDirectory: String, kept: File?, keeper: KeeperClient
+        _ path: String, in runDirectory: String, kept: File?, supervisor: SupervisorClient
     ) throws(SystemError) -> File {
         if let file = kept, StreamListener.isFound(file, at: path), isRoots(path) { return file }
-        try keeper.drop(KeptName.agentListener)
+        try supervisor.drop(KeptName.agentListener)
         let file = try make(path, in: runDirectory)
-        try keeper.store(KeptName.containerd, file)
+        try supervisor.store(KeptName.containerd, file)
         return file
     }
 

@@ -144,8 +144,8 @@ final class SnapshotterServer: Sendable {
 extension SnapshotterServer {
     /// Begins to serve chunksnap. A failure is only logged: containers cannot start then, but all readers get their
     /// bytes.
-    /// - Parameter kept: the socket for containerd that the keeper holds.
-    static func begin(_ gate: GateCore, agent: AgentUser?, kept: File?, keeper: KeeperClient) {
+    /// - Parameter kept: the socket for containerd that the supervisor holds.
+    static func begin(_ gate: GateCore, agent: AgentUser?, kept: File?, supervisor: SupervisorClient) {
         let (options, log) = (gate.options, gate.log)
         var user: AgentUser?
         do throws(SystemError) { user = try AgentUser.find(options.snapshotterUser) } catch {
@@ -157,7 +157,7 @@ extension SnapshotterServer {
             let path = options.snapshotterSocket.isEmpty ? run + "/snapshotter.sock" : options.snapshotterSocket
             var containerd: File?
             do throws(SystemError) {
-                containerd = try ContainerdSocket.find(path, in: run, kept: kept, keeper: keeper)
+                containerd = try ContainerdSocket.find(path, in: run, kept: kept, supervisor: supervisor)
             } catch { log.log(.error, "no socket for containerd", ["error": "\(error)"]) }
             let listener = try listen(in: run, for: user)
             try SnapshotterServer(

@@ -5,7 +5,7 @@ import Synchronization
 
 /// A blob that was removed.
 struct RemovedBlob: Sendable {
-    /// Names under which the keeper holds its files.
+    /// Names under which the supervisor holds its files.
     let keptNames: [String]
     /// The blob, if it was open in this process.
     let open: Blob?
@@ -22,7 +22,7 @@ final class BlobStore: Sendable {
     private let blobs = Mutex<[String: Blob]>([:])
     /// Data files that were opened before they were marked, by `keptName`, until their blobs are opened.
     private let kept: Mutex<[String: File]>
-    /// Called with each data file before it can be marked, so that the keeper holds it.
+    /// Called with each data file before it can be marked, so that the supervisor holds it.
     private let keep: Keep
 
     init(_ directory: StoreDirectory, trust: LayerTrust, live: LiveImages, kept: [String: File], keep: @escaping Keep) {
@@ -30,14 +30,14 @@ final class BlobStore: Sendable {
         self.kept = Mutex(kept)
     }
 
-    /// The names under which the keeper holds the data file of the blob in a directory: opened for writing, and for
+    /// The names under which the supervisor holds the data file of the blob in a directory: opened for writing, and for
     /// reading only.
     private static func keptNames(_ directory: String) -> (data: String, reader: String) {
         ("blob." + directory, "read." + directory)
     }
 
-    /// Opens the data file of the blob in a directory and hands it to the keeper before the file is marked. A file that
-    /// is opened later raises events on our own reads and writes (docs/internals/kernel.md, law 6).
+    /// Opens the data file of the blob in a directory and hands it to the supervisor before the file is marked. A file
+    /// that is opened later raises events on our own reads and writes (docs/internals/kernel.md, law 6).
     func openData(inDirectory name: String) throws(SystemError) -> File {
         let (dataName, readerName) = Self.keptNames(name)
         if let known = kept.withLock({ $0[dataName] }) { return known }

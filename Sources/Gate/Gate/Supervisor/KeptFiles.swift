@@ -1,11 +1,12 @@
 import LinuxSystem
 
-/// The named descriptors that a keeper holds. The service manager has copies of those that may outlive it.
+/// The named descriptors that a supervisor holds. The service manager has copies of those that may outlive it.
 struct KeptFiles {
     private(set) var files: [String: File]
     private var manager: ServiceManager?
 
-    /// Begins with the descriptors that the service manager kept of an earlier keeper, if there is a service manager.
+    /// Begins with the descriptors that the service manager kept of an earlier supervisor, if there is a service
+    /// manager.
     init(_ manager: ServiceManager?, lock: File?) {
         self.manager = manager
         files = self.manager?.takeHandedOver() ?? [:]
@@ -39,7 +40,8 @@ struct KeptFiles {
         if let old = files[name] {
             // A worker that takes over hands back what it was given.
             if old.isSameOpenFile(as: file) { return true }
-        } else if files.count >= KeeperProtocol.maxKept || (name.hasPrefix("group.") && files[KeptName.requests] != nil)
+        } else if files.count >= SupervisorProtocol.maxKept
+            || (name.hasPrefix("group.") && files[KeptName.requests] != nil)
         {
             // A worker of an earlier release does not know device files, and would leave their readers waiting.
             return false

@@ -1,13 +1,14 @@
 import Glibc
 import LinuxSystem
 
-/// systemd's store of file descriptors (sd_notify(3), FDSTORE=1). It holds copies of the keeper's descriptors and gives
-/// them to the next keeper (sd_listen_fds(3)). So the groups live on when keeper and worker are killed together.
+/// systemd's store of file descriptors (sd_notify(3), FDSTORE=1). It holds copies of the supervisor's descriptors and
+/// gives them to the next supervisor (sd_listen_fds(3)). So the groups live on when supervisor and worker are killed
+/// together.
 ///
 /// Names are short there (`s0`, `s1`, …), because all come back in one variable of limited size. A table in a memory
-/// file, which is stored there too, has the full names: docs/internals/formats/keeper.md.
+/// file, which is stored there too, has the full names: docs/internals/formats/supervisor.md.
 struct ServiceManager {
-    /// The descriptors of an earlier keeper, by full name. They are taken once.
+    /// The descriptors of an earlier supervisor, by full name. They are taken once.
     private var handedOver: [String: File] = [:]
 
     private enum Change {
@@ -28,7 +29,7 @@ struct ServiceManager {
     private static let leastPause = 10
     private static let longestPause = 1000
     /// Limit of waiting changes. A manager that takes none for so long is gone.
-    private static let maxWaiting = 4 * KeeperProtocol.maxKept
+    private static let maxWaiting = 4 * SupervisorProtocol.maxKept
     private static let tableName = "table"
 
     /// Connects to the service manager; nil if there is none that takes descriptors.
@@ -54,7 +55,7 @@ struct ServiceManager {
 
     private static func label(_ slot: Int) -> String { "s\(slot)" }
 
-    /// Whether this process was given the descriptors of an earlier keeper.
+    /// Whether this process was given the descriptors of an earlier supervisor.
     static func hasHandedOver(_ environment: [String: String]) -> Bool { count(environment) > 0 }
 
     private static func count(_ environment: [String: String]) -> Int32 {
@@ -141,19 +142,19 @@ struct ServiceManager {
 /// filled up with zeros. The identity shows when a slot was used again just before a crash.
 private struct SlotTable {
     let file: File
-    private static let recordSize = 16 + KeeperProtocol.maxName
+    private static let recordSize = 16 + SupervisorProtocol.maxName
 
     init(file: File) { self.file = file }
 
     init() throws(SystemError) {
-        file = try File.memory(name: "chunkgate-names", size: KeeperProtocol.maxKept * Self.recordSize)
+        file = try File.memory(name: "chunkgate-names", size: SupervisorProtocol.maxKept * Self.recordSize)
     }
 
     func write(_ name: String, _ target: File, in slot: Int) {
         guard let identity: [UInt8] = Self.identity(of: target) else { return }
         let record = identity + Array(name.utf8)
         let rest = [UInt8](repeating: 0, count: Self.recordSize - record.count)
-        // Without memory the descriptor has no name, and the next keeper drops it.
+        // Without memory the descriptor has no name, and the next supervisor drops it.
         tolerating("keeper: cannot save a descriptor's name") {
             try file.writeAll(record + rest, at: UInt64(slot * Self.recordSize))
         }

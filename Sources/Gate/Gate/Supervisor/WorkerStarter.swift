@@ -1,22 +1,22 @@
 import Glibc
 import LinuxSystem
 
-/// A worker that the keeper started, and what the keeper knows of it.
+/// A worker that the supervisor started, and what the supervisor knows of it.
 struct StartedWorker {
     let pid: pid_t
     let started = Monotonic.now
     /// Our end of the pair; nil once it is of no use any more.
     fileprivate(set) var socket: PacketSocket?
     var hasSpoken = false
-    /// The worker said hello: it will say when it is ready and when it releases the keeper. Workers of earlier releases
-    /// say neither.
+    /// The worker said hello: it will say when it is ready and when it releases the supervisor. Workers of earlier
+    /// releases say neither.
     var saidHello = false
     var isReady = false
     var isReleasing = false
     /// The worker was given the groups, so it may have read events.
     var hasGroups = false
-    var wasAskedToStop = false
-    var wasAskedToMakeRoom = false
+    var wasStopRequested = false
+    var wasEvictionRequested = false
     /// The error that kept its program from running.
     var failure: SystemError?
 
@@ -56,7 +56,7 @@ struct StartedWorker {
     /// Whether the worker's end means that no mount needs the groups. Any program could end with the same status, so
     /// that alone is not enough.
     func hasReleased(_ status: Int32) -> Bool {
-        saidHello ? isReleasing : hasGroups && wasAskedToStop && status == 0
+        saidHello ? isReleasing : hasGroups && wasStopRequested && status == 0
     }
 
     /// Whether the worker came up. A worker of an earlier release does not say that it is ready, so it must have lived
@@ -64,12 +64,12 @@ struct StartedWorker {
     func cameUp(_ status: Int32) -> Bool {
         if saidHello { return isReady }
         return hasGroups
-            && (status >> 8 == KeeperProtocol.replaceStatus || Monotonic.now.milliseconds(since: started) > 10_000)
+            && (status >> 8 == SupervisorProtocol.replaceStatus || Monotonic.now.milliseconds(since: started) > 10_000)
     }
 }
 
 /// Starts workers. The program on disk may be gone or replaced by one that does not work. When it fails to come up a
-/// few times, the keeper's own program is started instead, which is known to work.
+/// few times, the supervisor's own program is started instead, which is known to work.
 struct WorkerStarter {
     private let disk: StartableProgram
     /// The program this process runs; it can be started although its file is gone.

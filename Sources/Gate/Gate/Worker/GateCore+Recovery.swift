@@ -42,7 +42,7 @@ extension GateCore {
     }
 
     /// Drops the page cache, since it may hold zeros. This costs time, but only on a node whose gate was killed
-    /// together with its keeper.
+    /// together with its supervisor.
     private func dropCaches() {
         do throws(SystemError) { try PageCache.drop() } catch {
             log.log(.error, "page cache not dropped: it may hold zeros", ["error": "\(error)"])

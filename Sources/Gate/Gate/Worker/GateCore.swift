@@ -39,7 +39,7 @@ final class GateCore: Sendable {
     init(_ context: EngineContext, engine: any Engine, fresh: Bool) throws {
         (options, log, counters, outbox) = (context.options, context.log, context.counters, context.outbox)
         self.engine = engine
-        let keeper: KeeperClient = context.keeper
+        let supervisor: SupervisorClient = context.supervisor
         // The core gets no listener. A listener that is replaced must not stay open, or chunkd would wait in its queue.
         let kept: [String: File] = context.kept.filter {
             !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key)
@@ -48,15 +48,16 @@ final class GateCore: Sendable {
         store = try Store(
             root: root, kept: kept, authorities: options.indexers, needsMarks: engine.needsMarks,
             hasTree: engine.hasFileSystem
-        ) { name, file throws(SystemError) in try keeper.store(name, file) }
+        ) { name, file throws(SystemError) in try supervisor.store(name, file) }
         kernel = context.kernel
         unsafeMounts = UnsafeMounts(store: store, kernel: kernel)
         epoch = Epoch.current(root: root) + (fresh ? 1 : 0)
         deadlines = DeadlineWatch(
             ReaderDeadline(
                 connectedMilliseconds: options.deadlineMilliseconds,
-                awayMilliseconds: options.agentAwayDeadlineMilliseconds),
-            kept: KeptExtension(kept: kept[KeptExtension.name], keeper: keeper), shards: engine.shards, log: log)
+                unavailableMilliseconds: options.agentAwayDeadlineMilliseconds),
+            kept: KeptExtension(kept: kept[KeptExtension.name], supervisor: supervisor), shards: engine.shards, log: log
+        )
         trimmer = CacheTrimmer(keepsMarks: engine.needsMarks)
         blobs = BlobTable(engine: engine, images: store.images, counters: counters, trimmer: trimmer)
         syncer = Syncer(blobs: blobs, counters: counters, outbox: outbox, log: log)
@@ -64,7 +65,7 @@ final class GateCore: Sendable {
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         layers = LayerAdmin(images: images, syncer: syncer, counters: counters, outbox: outbox, log: log)
-        ports = KeptPorts(keeper: keeper)
+        ports = KeptPorts(supervisor: supervisor)
         let skeletons = Skeletons(store: store, trash: snapshots.trash, counters: counters, log: log)
         snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
         containerImages = ContainerImages(

@@ -58,20 +58,20 @@ struct RunDirectories {
     // MARK: Socket
 
     /// The socket of an earlier worker if its path still leads to it, otherwise a new one.
-    func listen(agent: AgentUser?, kept: [String: File], keeper: KeeperClient) throws(SystemError)
+    func listen(agent: AgentUser?, kept: [String: File], supervisor: SupervisorClient) throws(SystemError)
         -> PacketSocket
     {
         if let file = kept[KeptName.listener], let place = kept[KeptName.listenerIdentity], isThere(place) {
             return PacketSocket(owning: file)
         }
-        do throws(SystemError) { return try bind(agent, keeper) } catch {
+        do throws(SystemError) { return try bind(agent, supervisor) } catch {
             guard let file = kept[KeptName.listener] else { throw error }
             log.log(.error, "cannot recreate the socket", ["path": socketPath, "error": "\(error)"])
             return PacketSocket(owning: file)
         }
     }
 
-    private func bind(_ agent: AgentUser?, _ keeper: KeeperClient) throws(SystemError) -> PacketSocket {
+    private func bind(_ agent: AgentUser?, _ supervisor: SupervisorClient) throws(SystemError) -> PacketSocket {
         // The socket is made for root only and then given to the agent's group, so that no process connects in between.
         let socket = try PacketSocket.listen(path: socketPath, mode: 0o600)
         if let agent {
@@ -80,8 +80,8 @@ struct RunDirectories {
         }
         let place = try File.memory(name: "chunkgate-listener")
         try place.writeAll(try identity(), at: 0)
-        try keeper.store(KeptName.listener, socket.file)
-        try keeper.store(KeptName.listenerIdentity, place)
+        try supervisor.store(KeptName.listener, socket.file)
+        try supervisor.store(KeptName.listenerIdentity, place)
         return socket
     }
 

@@ -63,8 +63,9 @@ package final class DeviceFiles: ReaderAnswers {
     package convenience init(slots: RequestSlots) throws(SystemError) {
         let (requests, root) = try FuseChannel.mount(source: "chunkd")
         self.init(adopting: requests, root: root, slots: slots)
-        // From now on the kernel knows the attributes of the root and never asks again. The keeper and systemd look at
-        // them when they are given the descriptor (docs/internals/kernel.md, law 26), while no thread of ours answers.
+        // From now on the kernel knows the attributes of the root and never asks again. The supervisor and systemd look
+        // at them when they are given the descriptor (docs/internals/kernel.md, law 26), while no thread of ours
+        // answers.
         try Thread.start("first-requests") { [self] in
             let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
             defer { buffer.deallocate() }

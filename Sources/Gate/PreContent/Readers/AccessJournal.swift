@@ -4,14 +4,14 @@ import Synchronization
 
 /// The events that were read and not answered, in memory that survives the process: docs/internals/formats/journal.md.
 ///
-/// One 64-byte slot per event descriptor number, in a memory file that the keeper holds. A slot is written right after
-/// the event is read, and cleared after it is answered and before its descriptor is closed. So a number in use has one
-/// writer. A successor takes over the events that it finds. Only the death of a process matters here, so plain stores
-/// in program order are enough.
+/// One 64-byte slot per event descriptor number, in a memory file that the supervisor holds. A slot is written right
+/// after the event is read, and cleared after it is answered and before its descriptor is closed. So a number in use
+/// has one writer. A successor takes over the events that it finds. Only the death of a process matters here, so plain
+/// stores in program order are enough.
 package final class AccessJournal: @unchecked Sendable {
     // @unchecked: each slot has one writer at a time, the thread that owns the event with that number.
 
-    /// The journal's memory file, for the keeper to hold.
+    /// The journal's memory file, for the supervisor to hold.
     package let file: File
     private let base: UnsafeMutableRawPointer
     /// Descriptor numbers 0..<capacity can be recorded.

@@ -71,7 +71,7 @@ package struct MissTable {
         /// The reader follows a failed request of the same read, and its time is over.
         case late
         /// Too many readers wait already.
-        case crowded
+        case overloaded
     }
 
     /// Parks a reader of `chunks` for the absent ones among them and takes its access. A late reader, and one too many,
@@ -88,7 +88,7 @@ package struct MissTable {
             return .late
         }
         guard readers[blob, default: 0] < Self.maxReadersPerBlob, waits + absent.count <= Self.maxWaits else {
-            return .crowded
+            return .overloaded
         }
         guard let access = access.take() else { return .waits(asked: []) }
         let waiter = Waiter(

@@ -27,14 +27,14 @@ package struct ReaderDeadline: Sendable {
     }
 
     package let connectedMilliseconds: Int
-    private let awayMilliseconds: Int
+    private let unavailableMilliseconds: Int
     /// The time when the connected chunkd arrived; nil while none is connected.
     private var arrival: Monotonic?
     package var extended: Extension?
 
-    package init(connectedMilliseconds: Int, awayMilliseconds: Int) {
+    package init(connectedMilliseconds: Int, unavailableMilliseconds: Int) {
         self.connectedMilliseconds = connectedMilliseconds
-        self.awayMilliseconds = awayMilliseconds
+        self.unavailableMilliseconds = unavailableMilliseconds
     }
 
     package var isAgentConnected: Bool { arrival != nil }
@@ -50,8 +50,8 @@ package struct ReaderDeadline: Sendable {
     }
 
     private func usualCutoff(at now: Monotonic) -> Monotonic {
-        guard let arrival else { return now.subtracting(milliseconds: awayMilliseconds) }
+        guard let arrival else { return now.subtracting(milliseconds: unavailableMilliseconds) }
         let recent = now.subtracting(milliseconds: connectedMilliseconds)
-        return arrival < recent ? recent : recent.subtracting(milliseconds: awayMilliseconds)
+        return arrival < recent ? recent : recent.subtracting(milliseconds: unavailableMilliseconds)
     }
 }

@@ -14,9 +14,9 @@ struct HubResponder: MirrorResponder {
     private typealias Headers = [(name: String, value: String)]
 
     /// How long a small range waits for the node's copy before it is relayed.
-    private static let nodePatience: Duration = .seconds(3)
+    private static let nodeTimeout: Duration = .seconds(3)
     /// How long a small file waits for other clients to take theirs. Older clients do not retry after a 429.
-    private static let memoryPatience: Duration = .seconds(5)
+    private static let memoryTimeout: Duration = .seconds(5)
 
     private let images: ImageService
     private let clients: LocalClients
@@ -25,7 +25,7 @@ struct HubResponder: MirrorResponder {
     /// For the ranges that are being relayed. Further ones wait for the download.
     private let relayed = SharedAllowance(128 << 20)
 
-    init(_ images: ImageService) { (self.images, clients) = (images, LocalClients(disk: images.parts.disk)) }
+    init(_ images: ImageService) { (self.images, clients) = (images, LocalClients(disk: images.dependencies.disk)) }
 
     func respond(to call: MirrorCall) async -> MirrorAnswer {
         guard await clients.admits(call.addresses) else {
@@ -44,10 +44,10 @@ struct HubResponder: MirrorResponder {
             case .api(let reference):
                 let body: (String, [UInt8])? =
                     call.method == "POST" ? (call.field("content-type") ?? "application/json", call.body) : nil
-                let relay = HubRelay(images.parts.registry, for: reference, token: token)
+                let relay = HubRelay(images.dependencies.registry, for: reference, token: token)
                 return answer(try await relay.ask(link?.target ?? call.target, body: body), to: call)
             case .file(let reference, let path):
-                let relay = HubRelay(images.parts.registry, for: reference, token: token)
+                let relay = HubRelay(images.dependencies.registry, for: reference, token: token)
                 switch try await relay.authorize(path, link: link, isHead: call.method == "HEAD") {
                 case .refused(let reply): return answer(reply, to: call)
                 case .granted(let grant):
@@ -102,7 +102,7 @@ struct HubResponder: MirrorResponder {
     private func body(_ request: FileCall) async throws -> (any MirrorBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
         guard request.grant.file.digest != nil else {
-            let end: ContinuousClock.Instant = .now + Self.memoryPatience
+            let end: ContinuousClock.Instant = .now + Self.memoryTimeout
             repeat {
                 if let small = SmallDelivery(request.bytes, of: request.grant, request.relay, memory) {
                     return try await FileBody(small, onFailure: onFailure)
@@ -120,7 +120,7 @@ struct HubResponder: MirrorResponder {
             if model.isOnNode {
                 let delivery: FileDelivery = begin()
                 let first: [UInt8]? = await tolerating("cannot read a range of a cached model file") {
-                    try await delivery.read(within: Self.nodePatience)
+                    try await delivery.read(within: Self.nodeTimeout)
                 }
                 if let first {
                     return try await FileBody(delivery, first: first, onFailure: onFailure)
@@ -143,7 +143,7 @@ struct HubResponder: MirrorResponder {
 
     private func log(_ error: any Error, _ call: MirrorCall) {
         let target: String = HubLink(call.target)?.target ?? call.target
-        images.parts.logger.warning(
+        images.dependencies.logger.warning(
             "a request to the Hub service failed",
             metadata: [
                 "client": "\(call.addresses.client ?? "")", "path": "\(target.prefix { $0 != "?" }.prefix(512))",

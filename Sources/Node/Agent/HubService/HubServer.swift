@@ -17,7 +17,7 @@ final class HubServer: Sendable {
     private let server: Mutex<HTTPServer?> = Mutex(nil)
 
     init(_ address: AgentSettings.ListenAddress, _ images: ImageService) {
-        servedPort = ServedPort(.hub, address, images.parts.metrics, images.parts.logger)
+        servedPort = ServedPort(.hub, address, images.dependencies.metrics, images.dependencies.logger)
         (self.address, self.images) = (address, images)
     }
 
@@ -25,7 +25,7 @@ final class HubServer: Sendable {
         await servedPort.open { [self] in
             let server = try await HTTPServer.start(
                 host: address.host, port: address.port, group: EventLoops.mirror, policy: Self.policy,
-                onLoss: images.parts.metrics.serving.losses(at: .hub), onShortage: onShortage,
+                onLoss: images.dependencies.metrics.serving.losses(at: .hub), onShortage: onShortage,
                 respond: HubResponder(images).respond)
             self.server.withLock { $0 = server }
             return server.channel

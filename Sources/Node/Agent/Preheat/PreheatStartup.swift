@@ -11,16 +11,16 @@ struct PreheatStartup {
     private static let trustTimeout: Duration = .seconds(180)
     private static let joinTimeout: Duration = .seconds(20)
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let hasIndexer: Bool
 
-    init(_ parts: ImageDependencies, _ settings: AgentSettings) {
-        (self.parts, hasIndexer) = (parts, settings.indexer.address != nil)
+    init(_ dependencies: ImageDependencies, _ settings: AgentSettings) {
+        (self.dependencies, hasIndexer) = (dependencies, settings.indexer.address != nil)
     }
 
     /// Returns when the node has joined, or has had enough time to.
     func wait() async {
-        guard let cluster: ClusterNode = parts.cluster else { return }
+        guard let cluster: ClusterNode = dependencies.cluster else { return }
         let trustDeadline: ContinuousClock.Instant = .now + Self.trustTimeout
         var joinDeadline: ContinuousClock.Instant = .now + Self.joinTimeout
         while !Task.isCancelled {
@@ -36,7 +36,7 @@ struct PreheatStartup {
     private func lacksTrust(_ cluster: ClusterNode) async -> Bool {
         if cluster.isAlone, cluster.issuerProblem.withLock({ $0 != nil }) { return true }
         guard hasIndexer else { return false }
-        let authorities: UInt64? = try? await parts.gate.counters()[.indexerAuthorities]
+        let authorities: UInt64? = try? await dependencies.gate.counters()[.indexerAuthorities]
         return authorities ?? 0 == 0
     }
 }

@@ -54,17 +54,17 @@ actor Preheater {
         self.settings = settings
         self.ledgerPath = ledgerPath
         zone = settings.cluster.zone
-        logger = images.parts.logger
-        startup = PreheatStartup(images.parts, settings)
+        logger = images.dependencies.logger
+        startup = PreheatStartup(images.dependencies, settings)
         prefetcher = Prefetcher(
-            images: images, pipeline: images.parts.pipeline, registry: images.parts.registry,
-            events: images.parts.metrics.events, stateDirectory: settings.stateDirectory)
+            images: images, fetchQueue: images.dependencies.fetchQueue, registry: images.dependencies.registry,
+            events: images.dependencies.metrics.events, stateDirectory: settings.stateDirectory)
     }
 
     /// Restores the holds. Call it before anything can evict an image.
     func restore() async {
         do {
-            ledger = try await images.parts.disk.run { [ledgerPath] in try PreheatLedger.read(ledgerPath) }
+            ledger = try await images.dependencies.disk.run { [ledgerPath] in try PreheatLedger.read(ledgerPath) }
             savedLedger = ledger
         } catch {
             logger.warning("the preheat holds are unreadable and will be rebuilt", metadata: ["error": "\(error)"])
@@ -104,7 +104,7 @@ actor Preheater {
 
     private func loadList() async {
         let (old, preheat): (PreheatFiles, AgentSettings.Preheat) = (files, settings.preheat)
-        files = await images.parts.disk.run { () -> PreheatFiles in
+        files = await images.dependencies.disk.run { () -> PreheatFiles in
             var files: PreheatFiles = old
             files.reload(preheat)
             return files
@@ -122,7 +122,7 @@ actor Preheater {
         // An image that is already cached is held while it waits for its turn.
         for item in selected where ledger.holds[item.name] == nil {
             let known: Digest? = await tolerating("cannot look up a preheated image") {
-                try await images.parts.catalogue.manifest(of: item.name)
+                try await images.dependencies.catalogue.manifest(of: item.name)
             }
             ledger.holds[item.name] = PreheatLedger.Hold(downloading: known ?? item.image.digest)
         }
@@ -161,7 +161,7 @@ actor Preheater {
 
     /// The raw size of each image that has all its chunks.
     private func completeImages() async throws -> [Digest: UInt64] {
-        let complete: [GateProtocol.ImageInfo] = try await images.parts.gate.list().filter {
+        let complete: [GateProtocol.ImageInfo] = try await images.dependencies.gate.list().filter {
             !$0.isPartial && $0.residentCount == $0.chunkCount
         }
         return Dictionary(complete.map { ($0.manifest, $0.rawSize) }, uniquingKeysWith: { first, _ in first })
@@ -276,7 +276,7 @@ actor Preheater {
                 error: "waiting for this node's labels in \(settings.preheat.labelsFile)")
         }
         images.preheat.publish(ledger.images, PreheatReport(images: statuses, error: files.error?.description))
-        let metrics: AgentMetrics = images.parts.metrics
+        let metrics: AgentMetrics = images.dependencies.metrics
         metrics.preheatListInvalid.set(files.error == nil ? 0 : 1)
         for state in PreheatStatus.State.allCases where state != .notSelected {
             metrics.preheatImages[state.rawValue].set(statuses.count { $0.state == state })
@@ -287,7 +287,7 @@ actor Preheater {
         let current: PreheatLedger = ledger
         guard current != savedLedger else { return }
         do {
-            try await images.parts.disk.run { [ledgerPath] in try current.write(ledgerPath) }
+            try await images.dependencies.disk.run { [ledgerPath] in try current.write(ledgerPath) }
             (savedLedger, isSaveFailing) = (current, false)
         } catch {
             if !isSaveFailing { logger.error("cannot save the preheat holds", metadata: ["error": "\(error)"]) }

@@ -32,7 +32,7 @@ final class ContainerPuller: Sendable {
     /// Time between two signs of life during a download. chunksnap gives up after 120 s without one.
     static let progressInterval: Duration = .seconds(20)
     /// Time after which a registry in trouble is not asked again, since the pull shows no progress meanwhile.
-    private static let manifestPatience: Duration = .seconds(5)
+    private static let manifestTimeout: Duration = .seconds(5)
     /// Time after a 429 of Docker Hub for which chunkd leaves the remaining manifest requests to containerd.
     private static let rateLimitPause: Duration = .seconds(600)
 
@@ -188,11 +188,11 @@ final class ContainerPuller: Sendable {
             throw LeftToContainerd(plan)
         }
         if let bytes = note?.manifest {
-            try await images.parts.disk.run { [content = images.parts.content] () throws(SystemError) in
+            try await images.dependencies.disk.run { [content = images.dependencies.content] () throws(SystemError) in
                 try content.write(.manifest, digest, bytes)
             }
         }
-        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestPatience) {
+        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.manifestTimeout) {
             let document: RawManifest = try await images.containers.document(digest, by: reference)
             if document.isOCI {
                 manifests.noteOCIImage(digest, in: reference)
@@ -294,7 +294,7 @@ final class ContainerPuller: Sendable {
         guard let layer = request.firstLayer else { return false }
         let seen: Monitor<UInt8?> = Monitor(nil)
         do {
-            try await withTimeout(Self.manifestPatience) { [registry] in
+            try await withTimeout(Self.manifestTimeout) { [registry] in
                 _ = try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
                     try await registry.blobRange(layer, of: reference, range: 0..<1) { piece in
                         seen.withLock { $0 = piece.first }

@@ -16,9 +16,9 @@ final class LegacyPullAdapter: Sendable {
     func pull(_ old: ContainerImageRequest) async throws -> ContainerImageReply {
         let request: ContainerPullRequest = ContainerPullRequest(
             manifestDigest: old.manifestDigest, reference: old.reference, firstLayer: old.firstLayer, chain: old.chain)
-        let isCrowded: Bool = waiting.add(1, ordering: .relaxed).newValue > Self.maxWaiting
+        let isOverloaded: Bool = waiting.add(1, ordering: .relaxed).newValue > Self.maxWaiting
         defer { waiting.subtract(1, ordering: .relaxed) }
-        let wait: ContainerPuller.Wait = { elapsed in !isCrowded && elapsed < ContainerPuller.progressInterval }
+        let wait: ContainerPuller.Wait = { elapsed in !isOverloaded && elapsed < ContainerPuller.progressInterval }
         guard let result = try await puller.pull(request, wait: old.repeats == true ? wait : nil) else {
             throw ControlError(.stillPulling, "the layers of \(request.reference) are being pulled")
         }

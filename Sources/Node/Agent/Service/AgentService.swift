@@ -38,32 +38,32 @@ package final class AgentService: ControlService {
         spans: SpanRecorder, services: ClusterServices
     ) {
         (self.services, sync, pulls) = (services, images.sync, images.pulls)
-        (node, cluster, self.spans) = (images.parts, images.parts.cluster, spans)
-        let (gate, pipeline, events): (GateClient, FetchPipeline, EventLog) = (
-            node.gate, node.pipeline, node.metrics.events
+        (node, cluster, self.spans) = (images.dependencies, images.dependencies.cluster, spans)
+        let (gate, fetchQueue, events): (GateClient, FetchEventQueue, EventLog) = (
+            node.gate, node.fetchQueue, node.metrics.events
         )
         let mirrored: [String] = settings.mirror.enabled ? settings.mirror.registries : []
         puller = ContainerPuller(
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
             mirrored: mirrored, metrics: node.metrics, logger: node.logger)
         legacyPulls = LegacyPullAdapter(puller)
-        bandwidth = BandwidthLimits(settings, pipeline: pipeline, cluster: cluster, logger: node.logger)
+        bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
         maps = ResidencyMaps(images: images)
         mounter = Mounter(images: images, metrics: node.metrics, logger: node.logger)
         administration = ImageAdministration(images: images, metrics: node.metrics, logger: node.logger)
         prefetcher = Prefetcher(
-            images: images, pipeline: pipeline, registry: node.registry, events: events,
+            images: images, fetchQueue: fetchQueue, registry: node.registry, events: events,
             stateDirectory: settings.stateDirectory)
-        verifier = Verifier(images: images, gate: gate, pipeline: pipeline, logger: node.logger)
+        verifier = Verifier(images: images, gate: gate, fetchQueue: fetchQueue, logger: node.logger)
         drainer = Drainer(
-            images: images, gate: gate, pipeline: pipeline, cluster: cluster, events: events, logger: node.logger)
-        traces = TraceRecorder(images: images, pipeline: pipeline, events: events)
+            images: images, gate: gate, fetchQueue: fetchQueue, cluster: cluster, events: events, logger: node.logger)
+        traces = TraceRecorder(images: images, fetchQueue: fetchQueue, events: events)
         diagnostics = ReadDiagnostics(
-            images: images, gate: gate, pipeline: pipeline, cluster: cluster, disk: node.disk, stores: stores)
+            images: images, gate: gate, fetchQueue: fetchQueue, cluster: cluster, disk: node.disk, stores: stores)
         examiner = Doctor(
-            gate: gate, pipeline: pipeline, catalogue: node.catalogue, disk: node.disk, cluster: cluster,
+            gate: gate, fetchQueue: fetchQueue, catalogue: node.catalogue, disk: node.disk, cluster: cluster,
             stranded: images.stranded, snapshots: node.metrics.snapshots,
             registries: RegistryDoctor(registry: node.registry, catalogue: node.catalogue, mirrored: mirrored),
             stateDirectory: settings.stateDirectory, gateSocket: settings.gateSocket)

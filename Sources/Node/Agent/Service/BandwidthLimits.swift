@@ -10,13 +10,13 @@ import Synchronization
 /// The bandwidth limits in force. Those of the configuration apply until a call changes them. Thread-safe.
 final class BandwidthLimits: Sendable {
     private let limits: Mutex<LimitsReply> = Mutex(LimitsReply())
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let cluster: ClusterNode?
     private let logger: Logger
 
     /// Applies the configured limits.
-    init(_ settings: AgentSettings, pipeline: FetchPipeline, cluster: ClusterNode?, logger: Logger) {
-        (self.pipeline, self.cluster, self.logger) = (pipeline, cluster, logger)
+    init(_ settings: AgentSettings, fetchQueue: FetchEventQueue, cluster: ClusterNode?, logger: Logger) {
+        (self.fetchQueue, self.cluster, self.logger) = (fetchQueue, cluster, logger)
         limits.withLock { limits in
             limits.downloadBytesPerSecond = settings.limits.downloadBytesPerSecond
             limits.registryBytesPerSecond = settings.limits.registryBytesPerSecond
@@ -24,7 +24,7 @@ final class BandwidthLimits: Sendable {
             // The cluster applies these two itself when it starts.
             limits.uploadBytesPerSecond = settings.cluster.uploadBytesPerSecond
             limits.uploadPerPeerBytesPerSecond = settings.cluster.uploadBytesPerSecondPerPeer
-            pipeline.post(.rates(Self.downloads(limits)))
+            fetchQueue.post(.rates(Self.downloads(limits)))
         }
     }
 
@@ -55,7 +55,7 @@ final class BandwidthLimits: Sendable {
             limits.apply(request)
             // The changes are sent under the lock. So after two calls at once, the reported limits are the ones in
             // force.
-            if Self.downloads(limits) != Self.downloads(old) { pipeline.post(.rates(Self.downloads(limits))) }
+            if Self.downloads(limits) != Self.downloads(old) { fetchQueue.post(.rates(Self.downloads(limits))) }
             if Self.uploads(limits) != Self.uploads(old) { cluster?.change(Self.uploads(limits)) }
             return limits
         }

@@ -23,24 +23,24 @@ struct ClusterStatus: Sendable {
         self.status = status
         let flights: SingleFlight<Bool, LocalStatus> = SingleFlight()
         let collect: @Sendable () async -> LocalStatus = {
-            let free: UInt64 = await images.parts.disk.run {
+            let free: UInt64 = await images.dependencies.disk.run {
                 (try? FileSystemSpace(at: stateDirectory + "/agent"))?.free ?? 0
             }
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: PreheatReport = images.preheat.report
             return LocalStatus(
                 stat: await status.stat(preheat: preheat), preheat: preheat.images, freeBytes: free,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                plainPullBytes: images.dependencies.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
         }
-        surveyor = Surveyor(cluster: images.parts.cluster, registry: images.parts.registry) {
+        surveyor = Surveyor(cluster: images.dependencies.cluster, registry: images.dependencies.registry) {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
                 return local
             }
             let preheat: PreheatReport = images.preheat.report
             return LocalStatus(
                 stat: status.fallback(preheat: preheat), preheat: preheat.images, freeBytes: 0,
-                plainPullBytes: images.parts.metrics.plainPullBytes.value,
+                plainPullBytes: images.dependencies.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
         }
     }

@@ -12,7 +12,7 @@ import LinuxSystem
 /// Runs the checks of `chunkctl doctor` that only chunkd can perform.
 struct Doctor {
     let gate: GateClient
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let catalogue: Catalogue
     let disk: WorkQueue
     let cluster: ClusterNode?
@@ -30,7 +30,7 @@ struct Doctor {
 
     func examine() async -> DoctorReply {
         var checks = [gateCheck(), catalogueCheck(), await spaceCheck()]
-        let snapshot = await pipeline.snapshot()
+        let snapshot = await fetchQueue.snapshot()
         checks.append(
             snapshot.quarantined.isEmpty
                 ? DoctorCheck(name: "sources", status: .ok, found: "no source sent corrupt data")
@@ -186,7 +186,7 @@ struct Doctor {
     }
 
     private func outageCheck() async -> DoctorCheck {
-        guard let outage: FetchLimits.Outage = await pipeline.outage() else {
+        guard let outage: FetchLimits.Outage = await fetchQueue.outage() else {
             return DoctorCheck(name: "outages", status: .ok, found: "reads fail after gate.deadline")
         }
         do throws(AgentError) { try await gate.checkExtension(outage) } catch {

@@ -11,7 +11,7 @@ import Logging
 struct Drainer {
     let images: ImageService
     let gate: GateClient
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let cluster: ClusterNode?
     let events: EventLog
     let logger: Logger
@@ -31,7 +31,7 @@ struct Drainer {
                 let absent = UInt64(blob.chunkCount - min(blob.chunkCount, blob.residentCount))
                 return (sum.0 + absent, sum.1 + blob.rawSize - min(blob.rawSize, blob.residentBytes))
             }
-            outcome = await pipeline.prefetch(keys) { outcome in
+            outcome = await fetchQueue.prefetch(keys) { outcome in
                 progress(
                     ProgressReport(
                         phase: "drain", doneChunks: min(chunks, outcome.filled), totalChunks: chunks,

@@ -20,7 +20,7 @@ struct Heartbeat: Sendable {
     func send(_ report: ProgressReport) {
         var report: ProgressReport = report
         report.retryReason = reference.flatMap { images.stalls.error(of: $0.name) }
-        if reference?.isHub == true, images.parts.registry.hubRateLimitWait != nil { report.phase = "rateLimit" }
+        if reference?.isHub == true, images.dependencies.registry.hubRateLimitWait != nil { report.phase = "rateLimit" }
         progress(report)
     }
 

@@ -7,21 +7,21 @@ import RegistryClient
 
 /// The doctor's checks of the Hub. A node that neither uses nor configures one sends it nothing.
 struct HubDoctor {
-    private static let patience: Duration = .seconds(15)
+    private static let timeout: Duration = .seconds(15)
     private static let maxRepositories: Int = 3
 
     let images: ImageService
 
     func checks() async -> [DoctorCheck] {
-        let registry: RegistryClient = images.parts.registry
+        let registry: RegistryClient = images.dependencies.registry
         let names: [String] =
             (images.downloads.all ?? []).map(\.reference)
-            + ((try? await images.parts.catalogue.images()) ?? []).map(\.repository)
+            + ((try? await images.dependencies.catalogue.images()) ?? []).map(\.repository)
         let models: [Reference] = Array(
             names.lazy.compactMap { try? Reference($0) }.filter(\.isHub).prefix(Self.maxRepositories))
         guard registry.isHubConfigured || !models.isEmpty else { return [] }
-        guard let found = try? await withTimeout(Self.patience, { await registry.examineHub(using: models) }) else {
-            return [Self.failed("hub", "the Hub or its CDN did not answer within \(Self.patience)", Self.reach)]
+        guard let found = try? await withTimeout(Self.timeout, { await registry.examineHub(using: models) }) else {
+            return [Self.failed("hub", "the Hub or its CDN did not answer within \(Self.timeout)", Self.reach)]
         }
         var checks: [DoctorCheck] = []
         switch found.answer {

@@ -23,7 +23,7 @@ final class NodeStatus: Sendable {
     let images: ImageService
     let pod = PodEnvironment()
     private let gate: GateClient
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let metrics: AgentMetrics
     private let cluster: ClusterNode?
     /// Nil unless OCI images are mirrored.
@@ -34,8 +34,8 @@ final class NodeStatus: Sendable {
 
     init(images: ImageService, mirror: MirrorEndpoint?, scrubber: Scrubber?) {
         (self.images, self.mirror, self.scrubber) = (images, mirror, scrubber)
-        let node: ImageDependencies = images.parts
-        (gate, pipeline, metrics, cluster) = (node.gate, node.pipeline, node.metrics, node.cluster)
+        let node: ImageDependencies = images.dependencies
+        (gate, fetchQueue, metrics, cluster) = (node.gate, node.fetchQueue, node.metrics, node.cluster)
     }
 
     func list() async throws -> ImagesReply {
@@ -49,7 +49,7 @@ final class NodeStatus: Sendable {
     /// Summaries of the gate's images. Soon after a connection the catalogue may not know all of them yet.
     private func summaries() async throws -> [ImageSummary] {
         let list = try await gate.list()
-        let snapshot = await pipeline.snapshot()
+        let snapshot = await fetchQueue.snapshot()
         return await images.queries.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
     }
 
@@ -82,7 +82,7 @@ final class NodeStatus: Sendable {
         reply.agentMemoryBytes = metrics.residentBytes
         reply.quotaBytes = await images.space.quota.highWaterBytes
         reply.scrub = await scrubber?.stat
-        let snapshot = await pipeline.snapshot()
+        let snapshot = await fetchQueue.snapshot()
         reply.integrity.mismatches = metrics.mismatches.value
         reply.integrity.integrityGap = integrityGap.withLock { $0 }
         reply.integrity.quarantined = snapshot.quarantined.map { key in
@@ -128,7 +128,7 @@ final class NodeStatus: Sendable {
         {
             add("reads_failed", "reads failed in the last five minutes: see chunkctl events")
         }
-        if metrics.diskShort.value > 0 { add("disk_low", "disk space is low, and no image can be evicted") }
+        if metrics.diskLow.value > 0 { add("disk_low", "disk space is low, and no image can be evicted") }
         if metrics.strandedImages.value > 0 {
             add("image_stranded", "a mounted image cannot be completed: see chunkctl doctor")
         }

@@ -15,7 +15,7 @@ import Synchronization
 /// Downloads a whole image on request.
 struct Prefetcher {
     let images: ImageService
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let registry: RegistryClient
     let events: EventLog
     let stateDirectory: String
@@ -50,7 +50,7 @@ struct Prefetcher {
         // The sizes come from the registry, so their sum must not overflow.
         try await admit(resolved.missingLayers.reduce(0) { $0 + min($1.descriptor.size, 1 << 50) })
         let pulled = Mutex<UInt64>(0)
-        let leads: RolloutLeads? = images.parts.cluster?.leads
+        let leads: RolloutLeads? = images.dependencies.cluster?.leads
         defer { leads?.resign(resolved.digest) }
         let manifest = try await images.downloads.tracking(resolved, as: reference) { note in
             try await images.opener.pull(resolved) { done, total in
@@ -72,16 +72,17 @@ struct Prefetcher {
                     doneBytes: min(total, before + outcome.rawBytes), totalBytes: total))
         }
         report(BulkJob.Outcome())
-        let wait: Duration? = resident < chunks ? images.parts.cluster?.images.headStart(for: manifest.digest) : nil
+        let wait: Duration? =
+            resident < chunks ? images.dependencies.cluster?.images.headStart(for: manifest.digest) : nil
         try await admit(resident == chunks ? 0 : total - min(total, before))
-        let outcome = await images.locks.holding(manifest.digest) { [pipeline, images] in
+        let outcome = await images.locks.holding(manifest.digest) { [fetchQueue, images] in
             await images.evictor.kept.tell()
             if resident < chunks {
                 await images.space.prepare(for: total - min(total, before), isPreheat: resolved.request.isPreheat)
             }
             // A cancellation also ends the prefetch.
             if let wait { try? await Task.sleep(for: wait) }
-            return await pipeline.prefetch(manifest.keys, progress: report)
+            return await fetchQueue.prefetch(manifest.keys, progress: report)
         }
         try Task.checkCancellation()
         guard outcome.failed == 0 else {
@@ -105,12 +106,12 @@ struct Prefetcher {
     private func incomplete(
         _ name: String, _ manifest: ResolvedManifest, _ missing: String, since start: Monotonic
     ) async -> any Error {
-        if await images.space.isSpaceShort {
+        if await images.space.isSpaceLow {
             return ControlError(
                 .noSpace, "\(name) does not fit on the disk of \(stateDirectory): \(missing)",
                 hint: "free up space there, or run chunkctl gc, then run it again: fetched chunks are kept")
         }
-        if let corrupt: BlobKey = await pipeline.snapshot().quarantined.first(where: manifest.keys.contains) {
+        if let corrupt: BlobKey = await fetchQueue.snapshot().quarantined.first(where: manifest.keys.contains) {
             return ControlError(
                 .unreachable,
                 "could not fetch all of \(name): its registry sent corrupt data for blob \(corrupt.blob) (\(missing))",

@@ -11,7 +11,7 @@ import OCISpec
 struct ReadDiagnostics {
     let images: ImageService
     let gate: GateClient
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let cluster: ClusterNode?
     let disk: WorkQueue
     /// The names of stores, in the order in which they are asked.
@@ -21,12 +21,13 @@ struct ReadDiagnostics {
         try await images.sync.waitUntilSynced()
         var found: Digest? = try? await images.resolver.storedDigest(request.subject)
         let name: String = (try? Reference(request.subject)).map(ImageResolver.canonical) ?? request.subject
-        if found == nil, images.parts.reports.leftToContainerd(name) == nil {
+        if found == nil, images.dependencies.reports.leftToContainerd(name) == nil {
             found = await images.manifest(aliased: request.subject)
         }
         let subject: String = found?.description ?? request.subject
         let image: ResolvedManifest? = try? await images.resolver.stored(subject)
-        if image == nil, let pull = [subject, name].lazy.compactMap(images.parts.reports.leftToContainerd).first {
+        if image == nil, let pull = [subject, name].lazy.compactMap(images.dependencies.reports.leftToContainerd).first
+        {
             return ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
         }
         // If the catalogue has lost the image's repository, only the reference has it.
@@ -53,12 +54,12 @@ struct ReadDiagnostics {
         }
         return ExplainReply(
             subject: request.subject, kind: kind, blobs: blobs,
-            pull: kind == "image" ? image.flatMap(images.parts.reports.layers(of:)) : nil)
+            pull: kind == "image" ? image.flatMap(images.dependencies.reports.layers(of:)) : nil)
     }
 
     func faults() async throws -> FaultsReply {
         let readers = try await gate.blocked()
-        let waits = await pipeline.waits(for: Array(Set(readers.map(\.at))))
+        let waits = await fetchQueue.waits(for: Array(Set(readers.map(\.at))))
         let names = await images.queries.names(of: Set(waits.values.map(\.blob)))
         let pids = Set(readers.map(\.pid)).subtracting([0])
         let processes = await disk.run {
@@ -72,7 +73,7 @@ struct ReadDiagnostics {
                 out.command = processes[reader.pid]?.command
                 out.container = processes[reader.pid]?.container
                 return out
-            }, isCut: readers.count == GateProtocol.maxListedBlocked)
+            }, isTruncated: readers.count == GateProtocol.maxListedBlocked)
     }
 
     private static func blocked(_ reader: GateProtocol.BlockedReader, _ wait: ChunkWait?) -> BlockedReader {

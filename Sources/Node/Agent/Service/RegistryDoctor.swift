@@ -16,7 +16,7 @@ struct RegistryDoctor {
     /// Limit of registries that are asked. All are asked at once.
     private static let maxRegistries = 32
     /// Time after which a registry, its token server or a credential helper counts as silent.
-    private static let registryPatience = Duration.seconds(15)
+    private static let registryTimeout = Duration.seconds(15)
 
     func checks() async -> [DoctorCheck] {
         let mirrored: [String] = self.mirrored.filter { $0 != MirrorRequest.everyRegistry }
@@ -28,7 +28,7 @@ struct RegistryDoctor {
         }
         let all = configured.sorted() + used.subtracting(configured).sorted()
         var checks: [DoctorCheck] = await all.prefix(Self.maxRegistries).concurrentMap { name -> [DoctorCheck] in
-            let examined = try? await withTimeout(Self.registryPatience) { await registry.examine(registry: name) }
+            let examined = try? await withTimeout(Self.registryTimeout) { await registry.examine(registry: name) }
             guard let examined else { return [Self.silent(name)] }
             return examined.map { Self.check($0, of: name, isConfigured: configured.contains(name)) }
         }.joined().sorted { $0.name < $1.name }
@@ -61,7 +61,7 @@ struct RegistryDoctor {
     private static func silent(_ name: String) -> DoctorCheck {
         DoctorCheck(
             name: "registry \(name)", status: .fail,
-            found: "no response within \(registryPatience.components.seconds) s",
+            found: "no response within \(registryTimeout.components.seconds) s",
             advice: "check that it is running, and the network, firewall and proxy between it and this node")
     }
 

@@ -13,7 +13,7 @@ struct ResidencyMaps: Sendable {
     let images: ImageService
 
     func all() async throws -> ResidencyReply {
-        let gate: GateClient = images.parts.gate
+        let gate: GateClient = images.dependencies.gate
         // Handles are valid only on the connection that listed them.
         guard let connection = gate.current else { throw AgentError(.gateAway, "chunkgate is not connected") }
         let list: [GateProtocol.ImageInfo] = try await gate.list()

@@ -22,7 +22,7 @@ extension SpansReply {
         }
         self.init(
             node: node, version: chunkdVersion, traces: request.slowest == nil ? out.reversed() : out,
-            isCut: out.count < traces.count)
+            isTruncated: out.count < traces.count)
     }
 
     static func record(_ span: Span, _ offset: Int64) -> SpanRecord {

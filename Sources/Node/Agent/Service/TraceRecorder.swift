@@ -24,12 +24,12 @@ final class TraceRecorder: Sendable {
     private static let recordingInterval = Duration.milliseconds(200)
 
     private let images: ImageService
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let events: EventLog
     private let recordings: Mutex<[Digest: Recording]> = Mutex([:])
 
-    init(images: ImageService, pipeline: FetchPipeline, events: EventLog) {
-        (self.images, self.pipeline, self.events) = (images, pipeline, events)
+    init(images: ImageService, fetchQueue: FetchEventQueue, events: EventLog) {
+        (self.images, self.fetchQueue, self.events) = (images, fetchQueue, events)
     }
 
     func record(_ request: TraceRequest, progress: @escaping ControlCall.Progress) async throws -> TraceReply {
@@ -40,8 +40,8 @@ final class TraceRecorder: Sendable {
         try begin(manifest.digest, request.reference)
         defer { recordings.withLock { $0[manifest.digest] = nil } }
         // The recording starts before the resident chunks are counted, so that no chunk arrives unseen in between.
-        let id = pipeline.record(manifest.keys)
-        defer { pipeline.post(.endRecording(id)) }
+        let id = fetchQueue.record(manifest.keys)
+        defer { fetchQueue.post(.endRecording(id)) }
         return try await record(id, manifest, name, request, progress)
     }
 
@@ -91,7 +91,7 @@ final class TraceRecorder: Sendable {
             )
         }
         let total = info.rawSize
-        var recorded = FetchPipeline.Recorded()
+        var recorded = FetchEventQueue.Recorded()
         while true {
             progress(
                 ProgressReport(
@@ -101,9 +101,9 @@ final class TraceRecorder: Sendable {
             if isEnded || start.secondsElapsed > Self.longestRecording / .seconds(1) { break }
             // If the client has disconnected, the task is cancelled and this throws.
             try await Task.sleep(for: Self.recordingInterval)
-            recorded = await pipeline.recorded(id)
+            recorded = await fetchQueue.recorded(id)
         }
-        recorded = await pipeline.recorded(id)
+        recorded = await fetchQueue.recorded(id)
         guard !recorded.runs.isEmpty else {
             throw ControlError(
                 .conflict, "no part of \(request.reference) was read for the first time during the recording",

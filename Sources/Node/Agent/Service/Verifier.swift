@@ -10,7 +10,7 @@ import Logging
 struct Verifier {
     let images: ImageService
     let gate: GateClient
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let logger: Logger
 
     func verify(_ request: VerifyRequest, progress: @escaping ControlCall.Progress) async throws -> VerifyReply {
@@ -67,7 +67,7 @@ struct Verifier {
             if !result.bad.isEmpty {
                 logger.error(
                     "chunks on disk are damaged", metadata: ["blob": "\(key.blob)", "chunks": "\(result.bad)"])
-                let repaired = repair ? await pipeline.repair(key, result.bad) : []
+                let repaired = repair ? await fetchQueue.repair(key, result.bad) : []
                 if repair { run.report("repair") }
                 run.repaired += UInt64(repaired.count)
                 run.bad += result.bad.map {

@@ -20,7 +20,7 @@ struct NodeWait {
     }
 
     /// How long the last few nodes may take for the image. The kubelet tries three times meanwhile.
-    static let patience: Duration = .seconds(60)
+    static let timeout: Duration = .seconds(60)
 
     let goal: Goal
     /// Since when only a few nodes are missing.
@@ -57,7 +57,7 @@ struct NodeWait {
         }
         let since = nearlyOver ?? now
         nearlyOver = since
-        guard now - since >= Self.patience else { return .waiting(waiting) }
+        guard now - since >= Self.timeout else { return .waiting(waiting) }
         for node in waiting { skipped[node] = .stalled }
         return .over(skipped: skipped)
     }

@@ -10,7 +10,7 @@ import PeerNetwork
 struct BlobTable {
     var own: NodeName
     var isLeaving: Bool = false
-    var desk = UploadDesk()
+    var admission = UploadAdmission()
     var swarms: [BlobKey: Swarm] = [:]
     /// The blobs by their names on the wire. Images with the same blob and policy share one name.
     var byID: [WireID: BlobKey] = [:]
@@ -37,7 +37,7 @@ struct BlobTable {
 
     enum Look {
         case answer(ChunkAnswer)
-        /// Send these bytes, then report the end with the desk's ticket.
+        /// Send these bytes, then report the end with the admission's ticket.
         case serve(ticket: UInt64, ChunkBytes, residency: PeerResidency?)
         /// Wait, since the chunk is on its way or was requested now.
         case wait(BlobKey)
@@ -82,7 +82,7 @@ struct BlobTable {
             case .background: .background
             }
         let segment = swarm.layout.segment(of: request.at)
-        switch desk.ask(peer, request.blob, segment: segment, rank: rank, now: now) {
+        switch admission.ask(peer, request.blob, segment: segment, rank: rank, now: now) {
         case .busy(let retryAfter, let holders): return .answer(.busy(retryAfter: retryAfter, holders: holders))
         case .serve(let ticket):
             let run: Range<Int> = swarm.run(from: request.at, limit: request.count)

@@ -58,7 +58,7 @@ final class Introducer: Sendable {
     /// Without an answer, some chunks may be downloaded twice.
     private func send(_ request: Request) async {
         guard let endpoint = view.endpoint(of: request.peer) else { return }
-        let bits: [UInt8]? = try? await withPeerTimeout(Trackers.announcePatience, request.peer) { [client] in
+        let bits: [UInt8]? = try? await withPeerTimeout(Trackers.announceTimeout, request.peer) { [client] in
             try await client.residency(blob: request.blob, proof: request.proof, of: endpoint)?.residency.bits
         }
         guard let window = bits.flatMap({ ResidencyWindow(whole: $0) }) else { return }

@@ -78,7 +78,7 @@ package final class PeerChunkSource: PeerFetcher {
         var wanted: ChunkRequest = asking.request
         wanted.deltas = offered?.offer
         let begun = now
-        let patience = view.state.withLock {
+        let timeout = view.state.withLock {
             $0.selector.noteStarted(name, bytes: asking.bytes, wait: plan.wait, now: begun)
         }
         let pace = Mutex(PeerPace(begun: begun, limits: view.state.withLock { $0.selector.limits }))
@@ -102,7 +102,7 @@ package final class PeerChunkSource: PeerFetcher {
         return await withTaskCancellationHandler {
             do throws(PeerError) {
                 let result = try await client.fetch(
-                    wanted, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: patience,
+                    wanted, from: asking.endpoint, limit: UInt64(asking.bytes), firstByte: timeout,
                     handle: handle, frames: FrameSink(sizes: asking.sizes, deltas: offered, take: take),
                     sink: { take($0, nil) })
                 let (first, wasPaused) = pace.withLock { ($0.firstByte, $0.wasPaused) }
@@ -206,7 +206,7 @@ package final class PeerChunkSource: PeerFetcher {
         switch error.code {
         case .cancelled: pace.cancellation(now: now)
         case .timeout: .stalled
-        case .crowded: .crowded
+        case .peerOverloaded: .peerOverloaded
         // The request never left this node.
         case .overloaded: .cancelled(silence: .zero)
         default: .failed

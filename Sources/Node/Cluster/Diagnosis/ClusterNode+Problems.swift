@@ -11,12 +11,13 @@ extension ClusterNode {
     /// members only when none of them is alive.
     package func problems() -> [ClusterProblem] {
         let identity: IdentityDiagnosis = IdentityDiagnosis(
-            own: own, store: store, denyFile: parts.settings.denyFile, issuerProblem: issuerProblem.withLock { $0 },
+            own: own, store: store, denyFile: dependencies.settings.denyFile,
+            issuerProblem: issuerProblem.withLock { $0 },
             missingIdentity: missingIdentity)
         let network: ClusterProblem? = advertised.withLock { $0.problem } ?? portProblem() ?? contactProblem()
-        let name: ClusterProblem? = view.namesakes.withLock { $0.problem(now: view.now) }
+        let name: ClusterProblem? = view.nameConflicts.withLock { $0.problem(now: view.now) }
         let clock: [ClusterProblem] = view.clockSteps.withLock { $0.problems(now: view.now) }
-        let all: [ClusterProblem] = identity.problems() + Namesakes.causes(name: name, network: network) + clock
+        let all: [ClusterProblem] = identity.problems() + NameConflicts.causes(name: name, network: network) + clock
         return all.filter { $0.status == .fail } + all.filter { $0.status != .fail }
     }
 
@@ -31,7 +32,7 @@ extension ClusterNode {
         guard let reason: String = port.failure else { return nil }
         return ClusterProblem(
             reason: "port_unavailable", check: "peer address", status: .fail,
-            found: "cannot listen for peers on \(parts.settings.listen): \(reason)",
+            found: "cannot listen for peers on \(dependencies.settings.listen): \(reason)",
             advice: "stop the program that uses the port, or correct cluster.listen and restart chunkd")
     }
 

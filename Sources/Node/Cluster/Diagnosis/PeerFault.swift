@@ -46,7 +46,7 @@ enum PeerFault: String, CaseIterable, Sendable {
         // In TLS 1.3 the client's handshake ends before the server checks the client's certificate (RFC 8446,
         // section 4.4.2.4), so a rejection arrives as an alert or a reset on a new, verified connection.
         case .broken: self = error.isAfterHandshake ? .rejectsThisNode : .unreachable
-        case .handshake, .crowded: self = error.isAfterHandshake ? .rejectsThisNode : .handshakeFailed
+        case .handshake, .peerOverloaded: self = error.isAfterHandshake ? .rejectsThisNode : .handshakeFailed
         case .unexpected:
             guard let status: Int = error.status, (400..<500).contains(status) else { return nil }
             self = .versionMismatch

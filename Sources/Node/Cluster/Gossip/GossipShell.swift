@@ -95,8 +95,8 @@ final class GossipShell: GossipHandler {
                 view.clockSteps.withLock {
                     $0.note(earlierBoot: record.boot, unixSeconds: WallClock.seconds, now: view.now)
                 }
-                note(namesake: record, isDirect: false)
-            case .namesake(let record): note(namesake: record, isDirect: true)
+                note(nameConflict: record, isDirect: false)
+            case .nameConflict(let record): note(nameConflict: record, isDirect: true)
             case .departed: alarm.update { $0.hasDeparted = true }
             case .forgotten: break
             }
@@ -123,8 +123,8 @@ final class GossipShell: GossipHandler {
             ])
     }
 
-    private func note(namesake record: NodeRecord, isDirect: Bool) {
-        guard view.namesakes.withLock({ $0.note(record, isDirect: isDirect, now: view.now) }) else { return }
+    private func note(nameConflict record: NodeRecord, isDirect: Bool) {
+        guard view.nameConflicts.withLock({ $0.note(record, isDirect: isDirect, now: view.now) }) else { return }
         view.logger.error(
             "another node has the same name as this one: each node needs its own certificate",
             metadata: ["node": "\(record.name)", "address": "\(record.address)"])

@@ -9,10 +9,10 @@ import Synchronization
 /// docs/internals/formats/content.md, "Announcements and lookups". Thread-safe.
 final class Trackers: MountHandler {
     /// Time limit of calls to trackers that no mount waits for.
-    static let announcePatience = Duration.seconds(2)
+    static let announceTimeout = Duration.seconds(2)
 
     /// Limit of the time for which a direct query waits for this node to take over its stored images.
-    static let restorePatience: Duration = .seconds(3)
+    static let restoreTimeout: Duration = .seconds(3)
     /// Limit of direct queries that wait. They must leave room for lookups among the server's 128 mount requests.
     private static let maxWaitingQueries: Int = 32
 
@@ -38,9 +38,9 @@ final class Trackers: MountHandler {
 
     /// `seek`, then `confirm` in the time that is left.
     func seekAndConfirm(_ ids: [WireID]) async {
-        let end: Duration = view.now + TrackerSchedule.trackersPatience
+        let end: Duration = view.now + TrackerSchedule.trackersTimeout
         await seek(ids)
-        await confirm(ids, within: min(TrackerSchedule.trackerPatience, end - view.now))
+        await confirm(ids, within: min(TrackerSchedule.trackerTimeout, end - view.now))
     }
 
     /// Asks a few nodes for their own records. Announcements lag, so trackers do not know yet that a node has just
@@ -65,7 +65,7 @@ final class Trackers: MountHandler {
     }
 
     private func seek(batch ids: [WireID]) async {
-        let end = view.now + TrackerSchedule.trackersPatience
+        let end = view.now + TrackerSchedule.trackersTimeout
         var open = ids
         let turns = view.state.withLock { $0.announcements.turns($0.index) }
         for turn in 0..<turns {
@@ -75,10 +75,10 @@ final class Trackers: MountHandler {
             // No mount waits for a tracker that does not answer probes.
             let selector: PeerSelector = view.state.withLock { $0.selector }
             let silent: [Announcements.Call] = calls.filter { selector.failsProbes($0.tracker) }
-            if !silent.isEmpty { Task { await make(silent, within: Self.announcePatience) } }
+            if !silent.isEmpty { Task { await make(silent, within: Self.announceTimeout) } }
             let found = await make(
                 calls.filter { !selector.failsProbes($0.tracker) },
-                within: turns == 1 ? end - time : min(TrackerSchedule.trackerPatience, end - time))
+                within: turns == 1 ? end - time : min(TrackerSchedule.trackerTimeout, end - time))
             open.removeAll { found.contains($0) }
         }
     }
@@ -94,7 +94,7 @@ final class Trackers: MountHandler {
                 let calls = view.state.withLock { [now = view.now] state in
                     Self.batches(ids).flatMap { state.announcements.ask($0, turn: turn, state.index, now: now) }
                 }
-                await make(calls, within: Self.announcePatience)
+                await make(calls, within: Self.announceTimeout)
             }
         }
     }
@@ -104,7 +104,7 @@ final class Trackers: MountHandler {
         let calls = view.state.withLock { [now = view.now] in
             $0.announcements.turn($0.index, now: now, isFetching: fetching.contains)
         }
-        if !calls.isEmpty { Task { await make(calls, within: Self.announcePatience) } }
+        if !calls.isEmpty { Task { await make(calls, within: Self.announceTimeout) } }
     }
 
     /// Makes calls to trackers, all at once. Returns the ids for which a tracker has named a node.
@@ -150,7 +150,7 @@ final class Trackers: MountHandler {
         for pause in calls.isEmpty ? [] : [.zero, TrackerSchedule.secondExchange] {
             Task {
                 try await Task.sleep(for: pause)
-                await make(calls, within: TrackerSchedule.trackerPatience)
+                await make(calls, within: TrackerSchedule.trackerTimeout)
             }
         }
         return named.isEmpty ? [] : try? MountMessage(named: named).encoded()
@@ -160,7 +160,7 @@ final class Trackers: MountHandler {
     private func ownRecords(of ids: [WireID]) async -> [UInt8]? {
         let mayWait: Bool = waitingQueries.add(1, ordering: .relaxed).newValue <= Self.maxWaitingQueries
         defer { waitingQueries.subtract(1, ordering: .relaxed) }
-        let end: Duration = view.now + (mayWait ? Self.restorePatience : .zero)
+        let end: Duration = view.now + (mayWait ? Self.restoreTimeout : .zero)
         while isRestoring.load(ordering: .acquiring), view.now < end, !Task.isCancelled {
             // If it is cancelled, the loop ends.
             try? await Task.sleep(for: .milliseconds(20))

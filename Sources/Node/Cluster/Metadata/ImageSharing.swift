@@ -172,7 +172,7 @@ package final class ImageSharing: Sendable {
                 let hasWaited = await waiting.wait(for: .part(part), atMost: deadline - view.now) {
                     if case .coming = find(request, peer) { true } else { false }
                 }
-                if !hasWaited { return .busy(retryAfter: WaitingRoom.crowded, holders: []) }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, holders: []) }
             }
         }
     }

@@ -244,7 +244,7 @@ package final class MetadataSharing: Sendable {
         if file == nil, request.wait > .zero {
             let time: Duration = min(request.wait, PeerProtocol.maxWait)
             guard await waiting.wait(for: .part(shared.digest(of: number)), atMost: time, ifStill: isComing) else {
-                return .busy(retryAfter: WaitingRoom.crowded, holders: [])
+                return .busy(retryAfter: WaitingRoom.overloadPause, holders: [])
             }
             if isComing() { return .busy(retryAfter: .zero, holders: []) }
             file = await shared.supplier(number)

@@ -31,8 +31,8 @@ package final class PublicManifests: Sendable {
 
     /// Makes the directory, and takes over the records of an earlier process in the background.
     package init(_ cluster: ClusterNode, directory: String, policy: SharingPolicy) throws {
-        (metadata, view, disk) = (cluster.metadata, cluster.view, cluster.parts.disk)
-        (self.policy, self.directory, tagAge) = (policy, directory, cluster.parts.settings.tagFallback)
+        (metadata, view, disk) = (cluster.metadata, cluster.view, cluster.dependencies.disk)
+        (self.policy, self.directory, tagAge) = (policy, directory, cluster.dependencies.settings.tagFallback)
         try Directory.create(directory, mode: 0o700)
         disk.post { [self] in
             for entry in entries() {

@@ -60,7 +60,7 @@ package final class PartTable: Sendable {
         if areFiles {
             await trackers.seek(ids)
             // A whole file is worth a longer wait than a lazy mount.
-            await trackers.confirm(ids, within: Trackers.restorePatience)
+            await trackers.confirm(ids, within: Trackers.restoreTimeout)
         } else {
             await trackers.seekAndConfirm(ids)
         }

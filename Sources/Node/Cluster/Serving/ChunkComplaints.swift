@@ -12,11 +12,11 @@ import Synchronization
 struct ChunkComplaints: Sendable {
     let view: ClusterView
     let blobs: SharedBlobs
-    let pipeline: FetchPipeline
+    let fetchQueue: FetchEventQueue
     let gate: GateClient
 
     func check(_ chunks: ClosedRange<Int>, of key: BlobKey, from peer: NodeName) async {
-        guard let handle = await pipeline.handle(of: key) else { return }
+        guard let handle = await fetchQueue.handle(of: key) else { return }
         let checked = await tolerating("cannot verify a chunk that a peer reported") {
             try await gate.verify(handle, first: chunks.lowerBound, count: chunks.count)
         }
@@ -33,6 +33,6 @@ struct ChunkComplaints: Sendable {
             metadata: ["peer": "\(peer)", "blob": "\(key.blob)", "chunk": "\(chunk)"])
         guard isDamaged else { return }
         blobs.table.withLock { for chunk in checked.bad { $0.swarms[key]?.clear(chunk) } }
-        for chunk in await pipeline.repair(key, checked.bad) { blobs.end(chunk, of: key, isResident: true) }
+        for chunk in await fetchQueue.repair(key, checked.bad) { blobs.end(chunk, of: key, isResident: true) }
     }
 }

@@ -20,7 +20,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     private let metadata: MetadataSharing
     private let partTable: PartTable
     private let complaints: ChunkComplaints
-    private let parts: ClusterNode.Dependencies
+    private let dependencies: ClusterNode.Dependencies
     private let reporter: Mutex<WeakReporter> = Mutex(WeakReporter())
 
     /// Weak, because the reporter refers to the node.
@@ -28,9 +28,9 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
 
     init(
         _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
-        partTable: PartTable, complaints: ChunkComplaints, parts: ClusterNode.Dependencies
+        partTable: PartTable, complaints: ChunkComplaints, dependencies: ClusterNode.Dependencies
     ) {
-        (self.view, self.blobs, self.waiting, self.parts) = (view, blobs, waiting, parts)
+        (self.view, self.blobs, self.waiting, self.dependencies) = (view, blobs, waiting, dependencies)
         self.images = images
         self.metadata = metadata
         self.partTable = partTable
@@ -52,14 +52,16 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
                 return .found([bytes], residency: residency) { [weak self] in self?.endUpload(ticket, isSent: $0) }
             case .get(let key, let chunks):
                 (hasAsked, isFollowed) = (true, true)
-                parts.pipeline.post(.relay(key, chunks, request.trace))
+                dependencies.fetchQueue.post(.relay(key, chunks, request.trace))
             case .wait(let key):
-                if let trace = request.trace, !isFollowed { parts.pipeline.post(.follow(key, request.at, trace)) }
+                if let trace = request.trace, !isFollowed {
+                    dependencies.fetchQueue.post(.follow(key, request.at, trace))
+                }
                 isFollowed = true
                 let hasWaited = await waiting.wait(for: .chunk(key, request.at), atMost: deadline - view.now) {
                     blobs.table.withLock { $0.swarms[key]?.isResident(request.at) == false }
                 }
-                if !hasWaited { return .busy(retryAfter: WaitingRoom.crowded, holders: []) }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, holders: []) }
                 if Task.isCancelled { return .absent(nil) }
             }
         }
@@ -125,14 +127,14 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
             begin: end - served.elapsed, end: end, bytes: served.bytes, result: served.outcome.rawValue,
             isError: [.lost, .unreadable].contains(served.outcome))
         view.metrics.spansDropped.increment(
-            by: parts.spans.add([SpanTracker.Ended(trace: own.trace, spans: [span])]))
+            by: dependencies.spans.add([SpanTracker.Ended(trace: own.trace, spans: [span])]))
     }
 
     private func endUpload(_ ticket: UInt64, isSent: Bool) {
         let time = view.now
         blobs.table.withLock { table in
-            if isSent { table.desk.noteSent(ticket, now: time) }
-            table.desk.finish(ticket)
+            if isSent { table.admission.noteSent(ticket, now: time) }
+            table.admission.finish(ticket)
         }
     }
 

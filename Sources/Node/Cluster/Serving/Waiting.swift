@@ -60,7 +60,7 @@ struct Waiting {
 /// Suspends requests of peers until their goal is reached or given up. Thread-safe.
 final class WaitingRoom: Sendable {
     /// Time after which a request has to come again when too many are waiting.
-    static let crowded: Duration = .seconds(1)
+    static let overloadPause: Duration = .seconds(1)
 
     private let waiting: Mutex<Waiting> = Mutex(Waiting())
 

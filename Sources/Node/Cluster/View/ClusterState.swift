@@ -46,7 +46,7 @@ struct ClusterState {
                 index.remove(name)
                 selector.noteGone(name)
                 return false
-            case .send, .sign, .conflict, .namesake, .departed: break
+            case .send, .sign, .conflict, .nameConflict, .departed: break
             }
             return true
         }

@@ -17,7 +17,7 @@ final class ClusterView: Sendable {
     private let name: Mutex<NodeName>
     let state: Mutex<ClusterState>
     let contacts: Mutex<ContactLog> = Mutex(ContactLog())
-    let namesakes: Mutex<Namesakes> = Mutex(Namesakes())
+    let nameConflicts: Mutex<NameConflicts> = Mutex(NameConflicts())
     let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
     let metrics: AgentMetrics

@@ -58,18 +58,18 @@ package struct BulkJob {
     func covers(_ blob: BlobID) -> Bool { portions.contains { $0.blob == blob } }
 
     /// Whether a program is still starting from these blobs.
-    mutating func yieldsToStart(_ book: BlobBook, now: Duration) -> Bool {
+    mutating func yieldsToStart(_ blobTable: FetchBlobTable, now: Duration) -> Bool {
         if let end: Duration = yieldsUntil, now >= end { return false }
-        let accesses: [Duration] = portions.compactMap { book[$0.blob].lastAccess }
+        let accesses: [Duration] = portions.compactMap { blobTable[$0.blob].lastAccess }
         guard let last: Duration = accesses.max(), now - last < Self.start.quiet else { return false }
         yieldsUntil = yieldsUntil ?? now + Self.start.longest
         return true
     }
 
     /// Whether every chunk of every blob is resident, except for blobs that are gone.
-    func isComplete(_ book: BlobBook) -> Bool {
+    func isComplete(_ blobTable: FetchBlobTable) -> Bool {
         portions.allSatisfy { portion in
-            let entry = book[portion.blob]
+            let entry = blobTable[portion.blob]
             guard let count = entry.description?.layout.index.count else { return true }
             return entry.residency.reduce(0) { $0 + $1.nonzeroBitCount } >= count
         }
@@ -86,12 +86,12 @@ package struct BulkJob {
     /// The next absent chunks: at most `count`, and no more once they have `bytes`. They are of one blob, except for a
     /// replay.
     mutating func next(
-        _ book: BlobBook, count: Int, bytes: Int, isPending: (ChunkKey) -> Bool
+        _ blobTable: FetchBlobTable, count: Int, bytes: Int, isPending: (ChunkKey) -> Bool
     ) -> (keys: [ChunkKey], bytes: Int) {
         var keys: [ChunkKey] = []
         var total = 0
         while !isAtEnd, keys.count < count, total < bytes {
-            let entry = book[portions[portion].blob]
+            let entry = blobTable[portions[portion].blob]
             // The blob is not attached yet on this connection. A removed blob would have no description either.
             if entry.handle == nil, entry.description != nil { break }
             let chunks = portions[portion].chunks

@@ -46,21 +46,22 @@ struct BulkJobs {
     }
 
     /// About the bytes that hydration and prefetches have yet to write. A blob of several jobs counts once.
-    func unwritten(_ book: BlobBook) -> UInt64 {
+    func unwritten(_ blobTable: FetchBlobTable) -> UInt64 {
         let running = (jobs + resting.all).filter {
             $0.kind == .prefetch || $0.kind == .hydration && hydrationAllowed?.contains($0.id) != false
         }
         return Set(running.flatMap(\.portions).map(\.blob)).reduce(0) { sum, blob in
-            let entry = book[blob]
+            let entry = blobTable[blob]
             guard entry.handle != nil, entry.chunkCount > 0 else { return sum }
             let absent: Int = entry.chunkCount - entry.residency.reduce(0) { $0 + $1.nonzeroBitCount }
             return sum + entry.rawSize / UInt64(entry.chunkCount) * UInt64(max(0, absent))
         }
     }
 
-    mutating func start(_ request: FetchPipeline.BulkRequest, _ book: inout BlobBook, now: Duration) {
+    mutating func start(_ request: FetchEventQueue.BulkRequest, _ blobTable: inout FetchBlobTable, now: Duration) {
         let job = BulkJob(
-            id: request.id, kind: request.kind, portions: request.portions.map { (book.id(of: $0.blob), $0.chunks) },
+            id: request.id, kind: request.kind,
+            portions: request.portions.map { (blobTable.id(of: $0.blob), $0.chunks) },
             notBefore: now + request.delay, yieldsUntil: request.delay == .zero ? now : nil, progress: request.progress,
             completion: request.completion)
         jobs.append(job)
@@ -68,7 +69,7 @@ struct BulkJobs {
         guard job.kind == .replay else { return }
         for (blob, chunks) in job.portions {
             guard let chunks else { continue }
-            if request.isLearned { book[blob].setLearned(chunks) } else { book[blob].setTraced(chunks) }
+            if request.isLearned { blobTable[blob].setLearned(chunks) } else { blobTable[blob].setTraced(chunks) }
         }
     }
 
@@ -137,9 +138,9 @@ struct BulkJobs {
         }
     }
 
-    mutating func endFinished(_ book: BlobBook, now: Duration) {
+    mutating func endFinished(_ blobTable: FetchBlobTable, now: Duration) {
         for job in jobs where job.isAtEnd && job.outstanding.isEmpty {
-            if job.kind != .hydration || job.isComplete(book) {
+            if job.kind != .hydration || job.isComplete(blobTable) {
                 stop(job.id)
             } else if let number = jobs.firstIndex(where: { $0.id == job.id }) {
                 // Some chunks could not be fetched. The job tries again later.
@@ -151,7 +152,8 @@ struct BulkJobs {
     /// The next batch of a job that is `due`, if any. A job gets one batch per turn, so that readers' misses never
     /// wait for a whole image.
     mutating func batch(
-        of number: Int, _ book: BlobBook, _ scheduler: FetchScheduler, _ recordings: Recordings, now: Duration
+        of number: Int, _ blobTable: FetchBlobTable, _ scheduler: FetchScheduler, _ recordings: Recordings,
+        now: Duration
     ) -> (keys: [ChunkKey], rank: FetchRank)? {
         let kind = jobs[number].kind
         // A recording must see everything that readers ask for, so nothing may be fetched before they do.
@@ -173,7 +175,9 @@ struct BulkJobs {
             }
             if disk.isBehind(now: now) { return nil }
             // A starting program needs the CPUs and the link, except while it waits for a distant source.
-            if jobs[number].yieldsToStart(book, now: now), !link.isFar || scheduler.urgentDemand == 0 { return nil }
+            if jobs[number].yieldsToStart(blobTable, now: now), !link.isFar || scheduler.urgentDemand == 0 {
+                return nil
+            }
             // Images are hydrated one after the other, rather than a little of each.
             guard scheduler.pendingBackground < window else { return nil }
             // A distant link is idle while readers wait, unless their read-ahead fills it.
@@ -182,14 +186,14 @@ struct BulkJobs {
             let readers: Int = scheduler.pausesBackground(of: blob) || isReadingAhead ? scheduler.urgentDemand : 0
             bytes = pacer.allowance(pendingDemand: readers + scheduler.pendingReplay, now: now)
             let inFlight: Int = jobs[number].outstanding.reduce(0) {
-                $0 + (book[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
+                $0 + (blobTable[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
             }
             let roundTrip: Int = link.isFar ? link.bandwidthDelayBytes : 0
             bytes = min(
                 bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, roundTripBytes: roundTrip, now: now))
             guard bytes > 0 else { return nil }
         }
-        let next = jobs[number].next(book, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })
+        let next = jobs[number].next(blobTable, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })
         guard !next.keys.isEmpty else { return nil }
         switch kind {
         case .hydration:
@@ -206,11 +210,11 @@ struct BulkJobs {
     }
 
     mutating func noteSettled(
-        _ key: ChunkKey, _ resident: Bool, _ source: FetchSource?, _ book: BlobBook, now: Duration
+        _ key: ChunkKey, _ resident: Bool, _ source: FetchSource?, _ blobTable: FetchBlobTable, now: Duration
     ) {
         for number in jobs.indices where jobs[number].outstanding.remove(key) != nil {
             if resident {
-                count(key, from: source, for: number, book, now)
+                count(key, from: source, for: number, blobTable, now)
             } else {
                 jobs[number].outcome.failed += 1
                 jobs[number].progress?(jobs[number].outcome)
@@ -219,17 +223,19 @@ struct BulkJobs {
     }
 
     /// Counts a chunk that arrived along with others for the prefetches of its blob.
-    mutating func noteUnrequested(_ key: ChunkKey, from source: FetchSource?, _ book: BlobBook, now: Duration) {
+    mutating func noteUnrequested(
+        _ key: ChunkKey, from source: FetchSource?, _ blobTable: FetchBlobTable, now: Duration
+    ) {
         for number in jobs.indices where jobs[number].kind == .prefetch && jobs[number].covers(key.blob) {
-            count(key, from: source, for: number, book, now)
+            count(key, from: source, for: number, blobTable, now)
         }
     }
 
     /// Adds a chunk that has come to the outcome of a job.
     private mutating func count(
-        _ key: ChunkKey, from source: FetchSource?, for job: Int, _ book: BlobBook, _ now: Duration
+        _ key: ChunkKey, from source: FetchSource?, for job: Int, _ blobTable: FetchBlobTable, _ now: Duration
     ) {
-        guard let layout = book[key.blob].description?.layout else { return }
+        guard let layout = blobTable[key.blob].description?.layout else { return }
         let size = UInt64(layout.index[key.chunk].size)
         jobs[job].outcome.filled += 1
         jobs[job].outcome.rawBytes += size

@@ -32,7 +32,7 @@ struct ResidentCopies {
     }
 }
 
-extension BlobBook.Entry {
+extension FetchBlobTable.Entry {
     /// Nil unless the chunk is resident.
     func address(ofResident chunk: Int) -> GateProtocol.ChunkAddress? {
         handle.flatMap { isResident(chunk) ? GateProtocol.ChunkAddress(blob: $0, chunk: UInt32(chunk)) : nil }

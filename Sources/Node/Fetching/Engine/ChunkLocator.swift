@@ -34,17 +34,20 @@ struct ChunkLocator: Sendable {
     /// The resident copies among the locations of each chunk, and the peers to ask for it.
     /// - Parameter expectsSources: more repositories may become known, so no refusal is final.
     func sources(
-        for answers: [(key: ChunkKey, locations: [ChunkLocation])], _ book: BlobBook, _ scheduler: FetchScheduler,
+        for answers: [(key: ChunkKey, locations: [ChunkLocation])], _ blobTable: FetchBlobTable,
+        _ scheduler: FetchScheduler,
         expectsSources: Bool = false
     ) -> [LocatedChunk] {
-        var plans = plans(for: answers.map(\.key), book, scheduler)
+        var plans = plans(for: answers.map(\.key), blobTable, scheduler)
         for number in plans.indices where expectsSources { plans[number].expectsPeer = true }
-        return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.locations, book)) }
+        return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.locations, blobTable)) }
     }
 
     /// Chooses the peers to ask, with one plan per chunk. Neighbours in the list that are of one blob are planned
     /// together.
-    private func plans(for keys: [ChunkKey], _ book: BlobBook, _ scheduler: FetchScheduler) -> [PeerSelector.Plan] {
+    private func plans(for keys: [ChunkKey], _ blobTable: FetchBlobTable, _ scheduler: FetchScheduler) -> [PeerSelector
+        .Plan]
+    {
         guard let peers else { return keys.map { _ in PeerSelector.Plan() } }
         var plans: [PeerSelector.Plan] = []
         var at = 0
@@ -52,8 +55,8 @@ struct ChunkLocator: Sendable {
             let blob = keys[at].blob
             let end = keys[at...].firstIndex { $0.blob != blob } ?? keys.count
             let chunks = keys[at..<end].map { ($0.chunk, scheduler.rank(of: $0) ?? .background) }
-            if let layout = book[blob].description?.layout {
-                plans += peers.plan(chunks, of: book[blob].key, layout: layout)
+            if let layout = blobTable[blob].description?.layout {
+                plans += peers.plan(chunks, of: blobTable[blob].key, layout: layout)
             }
             // Chunks of a blob without description get an empty plan, as do chunks that the implementation left out.
             while plans.count < end { plans.append(PeerSelector.Plan()) }
@@ -62,11 +65,11 @@ struct ChunkLocator: Sendable {
         return plans
     }
 
-    private func locals(of key: ChunkKey, _ locations: [ChunkLocation], _ book: BlobBook) -> [FetchSource] {
+    private func locals(of key: ChunkKey, _ locations: [ChunkLocation], _ blobTable: FetchBlobTable) -> [FetchSource] {
         var sources: [FetchSource] = []
         for location in locations {
-            guard let id = book.existing(location.blob), id != key.blob || location.chunk != key.chunk,
-                book[id].handle != nil, book[id].isResident(location.chunk)
+            guard let id = blobTable.existing(location.blob), id != key.blob || location.chunk != key.chunk,
+                blobTable[id].handle != nil, blobTable[id].isResident(location.chunk)
             else { continue }
             sources.append(.local(ChunkKey(id, location.chunk)))
             // Two copies are enough: if both are damaged, the registry is asked.

@@ -20,8 +20,10 @@ package struct ChunkWait: Sendable {
     package func name(of source: FetchSource) -> String { names[source] ?? "\(source)" }
 
     /// - Parameter now: the engine's time.
-    init(_ key: ChunkKey, of entry: BlobBook.Entry, _ scheduler: FetchScheduler, _ sources: SourceTable, now: Duration)
-    {
+    init(
+        _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ scheduler: FetchScheduler, _ sources: SourceTable,
+        now: Duration
+    ) {
         blob = entry.key
         if let description = entry.description {
             registry = description.reference.registry

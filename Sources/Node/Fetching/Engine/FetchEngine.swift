@@ -8,8 +8,8 @@ import Logging
 import OCISpec
 import Telemetry
 
-/// The shell around `FetchScheduler`: it turns the inputs of a `FetchPipeline` into the scheduler's events, and has its
-/// directives carried out. A miss goes through `noteMiss`, `perform`, `locate`, `fetch` and `noteFilled`.
+/// The shell around `FetchScheduler`: it turns the inputs of a `FetchEventQueue` into the scheduler's events, and has
+/// its directives carried out. A miss goes through `noteMiss`, `perform`, `locate`, `fetch` and `noteFilled`.
 ///
 /// Not thread-safe: one thread calls `run`, and owns all state. Bytes never pass through it.
 package final class FetchEngine {
@@ -27,12 +27,12 @@ package final class FetchEngine {
     private static let pollInterval = Duration.milliseconds(20)
 
     let settings: Settings
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let metrics: AgentMetrics
     private let logger: Logger
     private let start = Monotonic.now
     private var gate: GateConnection?
-    private(set) var book = BlobBook()
+    private(set) var blobTable = FetchBlobTable()
     private(set) var scheduler: FetchScheduler
     private let locator: ChunkLocator
     private var sources: SourceTable
@@ -51,23 +51,23 @@ package final class FetchEngine {
     private var newForms: Set<Digest> = []
     /// The number of these lookups that are under way, and the last. Each waits for the one before.
     private var formLookups: (count: Int, last: Task<Void, Never>?) = (0, nil)
-    /// The number of times in which no refusal is final: see `FetchPipeline.Input.describing`.
+    /// The number of times in which no refusal is final: see `FetchEventQueue.Input.describing`.
     private var describing: Int = 0
-    private var isMakingRoom = false
+    private var isEvicting = false
 
     package init(
-        _ settings: Settings, pipeline: FetchPipeline, sources: SourceTable, catalogue: Catalogue, arena: Arena,
+        _ settings: Settings, fetchQueue: FetchEventQueue, sources: SourceTable, catalogue: Catalogue, arena: Arena,
         decoders: DecodePool, spans: SpanRecorder, metrics: AgentMetrics, logger: Logger
     ) {
         self.settings = settings
-        self.pipeline = pipeline
+        self.fetchQueue = fetchQueue
         self.sources = sources
         self.metrics = metrics
         self.logger = logger
         scheduler = FetchScheduler(limits: settings.limits, seed: Monotonic.now.nanoseconds)
         locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics)
         ranges = RangeRunner(
-            arena: arena, limits: settings.slots, decoders: decoders, results: pipeline, metrics: metrics,
+            arena: arena, limits: settings.slots, decoders: decoders, results: fetchQueue, metrics: metrics,
             logger: logger)
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
         bulk = BulkJobs(hydrationRate: settings.hydrationRate, metrics: metrics)
@@ -83,7 +83,7 @@ package final class FetchEngine {
             let deadline = nextWake().map { wake in
                 Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
             }
-            let inputs: [FetchPipeline.Input] = pipeline.take(until: deadline)
+            let inputs: [FetchEventQueue.Input] = fetchQueue.take(until: deadline)
             for event in ranges.measurements(now: now) { perform(event) }
             for input in inputs {
                 handle(input)
@@ -92,7 +92,7 @@ package final class FetchEngine {
             if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
             tellDescribed()
             locate()
-            scheduler.forget(origins: sources.sweep(&book))
+            scheduler.forget(origins: sources.sweep(&blobTable))
             if let outage = settings.limits.outage, misses.needsExtension(outage, scheduler, now: now) {
                 gate?.send(outage.request)
             }
@@ -116,7 +116,7 @@ package final class FetchEngine {
         return wake
     }
 
-    private func handle(_ input: FetchPipeline.Input) {
+    private func handle(_ input: FetchEventQueue.Input) {
         switch input {
         case .gateUp(let connection): gate = connection
         case .gateDown: noteGateDown()
@@ -127,20 +127,21 @@ package final class FetchEngine {
         case .deltaFailed(let key, let range):
             misses.spans.spoiled(key, now: SpanRecorder.now)
             perform(.deltaFailed(key, range: range))
-        case .roomMade(let made):
-            isMakingRoom = false
-            perform(.roomMade(made))
+        case .evictionEnded(let made):
+            isEvicting = false
+            perform(.evictionEnded(made))
         case .attach(let number, let attachments): if number == gate?.number { attach(attachments) }
         case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
         case .files(let key, let files):
-            guard let id = book.existing(key) else { return }
-            book[id].files = files
-            book[id].detector?.files = files
+            guard let id = blobTable.existing(key) else { return }
+            blobTable[id].files = files
+            blobTable[id].detector?.files = files
         case .unmounted(let manifest, let keys): change(keys) { $0.noteUnmounted(manifest) }
         case .removed(let manifest, let keys):
             change(keys) { $0.remove(manifest) }
             // The gate has never opened these.
-            for id in keys.compactMap(book.existing) where book[id].description == nil && book[id].handle == nil {
+            for id in keys.compactMap(blobTable.existing)
+            where blobTable[id].description == nil && blobTable[id].handle == nil {
                 forget(id)
             }
         case .layerSources(let found): add(layerSources: found)
@@ -149,28 +150,30 @@ package final class FetchEngine {
             add(layerSources: found)
         case .pulled(let found):
             for (key, pulled) in found {
-                if let id = book.existing(key), sources.set(pulled, of: &book[id]) { noteChangedOrigins(of: id) }
+                if let id = blobTable.existing(key), sources.set(pulled, of: &blobTable[id]) {
+                    noteChangedOrigins(of: id)
+                }
             }
         case .describing(let isBegun): describing += isBegun ? 1 : -1
         case .shared(let keys):
-            for id in keys.compactMap(book.existing) where offerToPeers(id) { perform(.newSources(id)) }
+            for id in keys.compactMap(blobTable.existing) where offerToPeers(id) { perform(.newSources(id)) }
         case .refuse(let keys): for key in keys { refuse(key) }
-        case .detach(let keys): for id in keys.compactMap(book.existing) { forget(id) }
+        case .detach(let keys): for id in keys.compactMap(blobTable.existing) { forget(id) }
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
         case .hydrationRate(let rate): bulk.setHydrationRate(rate)
         case .holdHydration(let allowed): bulk.hydrationAllowed = allowed
         case .hasten(let id, let delay): bulk.hasten(id, to: now + delay)
-        case .startBulk(let request): bulk.start(request, &book, now: now)
+        case .startBulk(let request): bulk.start(request, &blobTable, now: now)
         case .stopBulk(let id): bulk.stop(id)
         case .startRecording(let id, let keys, let isPassive):
-            recordings.start(id, of: keys.map { book.id(of: $0) }, isPassive: isPassive)
+            recordings.start(id, of: keys.map { blobTable.id(of: $0) }, isPassive: isPassive)
         case .endRecording(let id): recordings.end(id)
         case .relay(let key, let chunks, let asker): relay(key, chunks, within: asker)
         case .follow(let key, let chunk, let asker):
-            guard let id = book.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
-            misses.follow(ChunkKey(id, chunk), of: book[id], within: asker)
+            guard let id = blobTable.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
+            misses.follow(ChunkKey(id, chunk), of: blobTable[id], within: asker)
         case .repair(let key, let chunks, let completion): repair(key, chunks, completion)
         case .share(let chunk, let blob, let locations, let completion):
             share(chunk, of: blob, with: locations, completion)
@@ -190,8 +193,8 @@ package final class FetchEngine {
         case .miss(let at): noteMiss(at.blob, Int(at.chunk))
         case .touched(let list):
             for at in list {
-                guard let id = book.id(ofHandle: at.blob) else { continue }
-                book.noteAccess(ChunkKey(id, Int(at.chunk)), isMiss: false, now: now)
+                guard let id = blobTable.id(ofHandle: at.blob) else { continue }
+                blobTable.noteAccess(ChunkKey(id, Int(at.chunk)), isMiss: false, now: now)
                 recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
                 readAhead(id, Int(at.chunk), isMiss: false)
             }
@@ -203,8 +206,8 @@ package final class FetchEngine {
             }
         case .residencyBits(let handle, _, let bits):
             // These chunks are left after the gate could not sync the blob's data.
-            guard let id = book.id(ofHandle: handle) else { return }
-            book[id].residency = bits
+            guard let id = blobTable.id(ofHandle: handle) else { return }
+            blobTable[id].residency = bits
             offerToPeers(id)
             bulk.noteLoss(in: id, now: now)
         case .helloReply, .reply, .image, .end, .counters, .verified, .snapshotUsage, .snapshots, .blocked: break
@@ -212,48 +215,48 @@ package final class FetchEngine {
     }
 
     private func noteMiss(_ handle: UInt32, _ chunk: Int) {
-        guard let id = book.id(ofHandle: handle) else {
-            if !book.hasOrphans(of: handle) { pipeline.publisher.yield(.unattached(handle: handle)) }
-            if book.keepOrphan(chunk, handle: handle) { return }
+        guard let id = blobTable.id(ofHandle: handle) else {
+            if !blobTable.hasOrphans(of: handle) { fetchQueue.publisher.yield(.unattached(handle: handle)) }
+            if blobTable.keepOrphan(chunk, handle: handle) { return }
             gate?.send(
                 .fail(at: .init(blob: handle, chunk: UInt32(chunk)), errno: GateProtocol.Refusal.inputOutput.rawValue))
             return
         }
         let key = ChunkKey(id, chunk)
-        book.noteAccess(key, isMiss: true, now: now)
+        blobTable.noteAccess(key, isMiss: true, now: now)
         recordings.noteAccess(key)
-        if book[id].isRefused { return fail(key, .unknownBlob) }
-        guard book[id].description != nil else {
-            if book[id].waiting.isEmpty { pipeline.publisher.yield(.undescribed(book[id].key)) }
-            return book[id].waiting.append(chunk)
+        if blobTable[id].isRefused { return fail(key, .unknownBlob) }
+        guard blobTable[id].description != nil else {
+            if blobTable[id].waiting.isEmpty { fetchQueue.publisher.yield(.undescribed(blobTable[id].key)) }
+            return blobTable[id].waiting.append(chunk)
         }
-        misses.noteMiss(key, of: book[id], now: now)
+        misses.noteMiss(key, of: blobTable[id], now: now)
         perform(.miss(key))
-        if book[id].earlyMisses?.append(chunk) == nil { readAhead(id, chunk, isMiss: true) }
+        if blobTable[id].earlyMisses?.append(chunk) == nil { readAhead(id, chunk, isMiss: true) }
     }
 
     private func noteLocated(_ answers: [(key: ChunkKey, locations: [ChunkLocation])]) {
         tellDescribed()
-        perform(.located(locator.sources(for: answers, book, scheduler, expectsSources: describing > 0)))
+        perform(.located(locator.sources(for: answers, blobTable, scheduler, expectsSources: describing > 0)))
         for (key, _) in answers {
-            for chunk in book[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
+            for chunk in blobTable[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
         }
     }
 
     /// Asks for the chunks that the reader of this one will want next.
     private func readAhead(_ id: BlobID, _ chunk: Int, isMiss: Bool) {
-        guard let limits = settings.readAhead, !recordings.covers(id), book[id].description != nil else { return }
+        guard let limits = settings.readAhead, !recordings.covers(id), blobTable[id].description != nil else { return }
         // While the disk is nearly full, wrong guesses would take the room of chunks that are read.
         let mayGuess: Bool = limits.isAdaptive && bulk.hydrationAllowed == nil
         let roundTrip: RoundTrip = mayGuess ? scheduler.roundTrip(for: id) : .negligible
-        wantAhead(book[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
+        wantAhead(blobTable[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
         guard isMiss else { return }
-        wantAhead(book[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id, after: chunk)
+        wantAhead(blobTable[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id, after: chunk)
     }
 
     private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID, after chunk: Int) {
-        let keys: [ChunkKey] = chunks.filter { book[id].isLikely($0, after: chunk) }.map { ChunkKey(id, $0) }
-            .filter { !book[id].isResident($0.chunk) && !scheduler.isPending($0) }
+        let keys: [ChunkKey] = chunks.filter { blobTable[id].isLikely($0, after: chunk) }.map { ChunkKey(id, $0) }
+            .filter { !blobTable[id].isResident($0.chunk) && !scheduler.isPending($0) }
         guard !keys.isEmpty else { return }
         metrics.readAheadChunks.increment(by: UInt64(keys.count))
         perform(.want(keys, .readAhead, repair: false))
@@ -270,15 +273,16 @@ package final class FetchEngine {
             case .hasten(let id): ranges.hasten(id)
             case .fail(let key, let refusal, let reason): fail(key, reason, refusal)
             case .settled(let key, _, let resident, let source): noteSettled(key, resident, source)
-            case .quarantined(let key, let source): misses.noteQuarantined(key, of: book[key.blob], source, sources)
+            case .quarantined(let key, let source):
+                misses.noteQuarantined(key, of: blobTable[key.blob], source, sources)
             case .complain(let peer, let key):
-                sources.peers?.complain(to: peer, of: book[key.blob].key, chunk: key.chunk)
+                sources.peers?.complain(to: peer, of: blobTable[key.blob].key, chunk: key.chunk)
             case .outrun(let peer, let rate): sources.peers?.noteOutrun(peer, rate: rate)
             case .released(let blob):
-                logger.notice("source is trusted again", metadata: ["blob": "\(book[blob].key.blob)"])
-            case .makeRoom:
-                if !isMakingRoom { pipeline.publisher.yield(.diskFull) }
-                isMakingRoom = true
+                logger.notice("source is trusted again", metadata: ["blob": "\(blobTable[blob].key.blob)"])
+            case .evict:
+                if !isEvicting { fetchQueue.publisher.yield(.diskFull) }
+                isEvicting = true
             }
         }
         metrics.quarantines.set(scheduler.quarantined.count)
@@ -291,26 +295,26 @@ package final class FetchEngine {
             tellDescribed()
             let keys = toLocate
             toLocate = []
-            for id in Set(keys.map(\.blob)).sorted() where book[id].hasStaleOrigins { tellOrigins(of: id) }
-            guard book.count > 1 || formLookups.count > 0 else {
+            for id in Set(keys.map(\.blob)).sorted() where blobTable[id].hasStaleOrigins { tellOrigins(of: id) }
+            guard blobTable.count > 1 || formLookups.count > 0 else {
                 handle(.located(keys.map { ($0, []) }))
                 continue
             }
             let asked = keys.compactMap { key in
-                book[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
+                blobTable[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
             }
-            Task { [locator, pipeline, formLookup = formLookups.last] in
+            Task { [locator, fetchQueue, formLookup = formLookups.last] in
                 let locations: [(ChunkKey, [ChunkLocation])] = await locator.locations(of: asked)
                 // Otherwise a repository that is gone could fail the chunk before the others are known.
                 await formLookup?.value
-                pipeline.post(.located(locations))
+                fetchQueue.post(.located(locations))
             }
         }
     }
 
     private func copy(_ to: ChunkKey, _ from: ChunkKey) {
         misses.spans.copy(to, now: SpanRecorder.now)
-        guard let toHandle = book[to.blob].handle, let fromHandle = book[from.blob].handle else {
+        guard let toHandle = blobTable[to.blob].handle, let fromHandle = blobTable[from.blob].handle else {
             return perform(.filled(to, .unknown, errno: 0))
         }
         gate?.send(
@@ -320,7 +324,7 @@ package final class FetchEngine {
     }
 
     private func fetch(_ plan: RangePlan) {
-        let blob = book[plan.blob]
+        let blob = blobTable[plan.blob]
         guard let gate, let handle = blob.handle,
             let description = plan.source.origin.flatMap({ blob.knownDescriptions[$0] }) ?? blob.description
         else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .permanent)) }
@@ -357,36 +361,36 @@ package final class FetchEngine {
         _ at: GateProtocol.ChunkAddress, _ slot: UInt32, _ status: GateProtocol.FillStatus, _ errno: UInt32
     ) {
         let given = gate.flatMap { ranges.slots.giveBack(slot, connection: $0.number) }
-        guard let id = book.id(ofHandle: at.blob) else { return }
+        guard let id = blobTable.id(ofHandle: at.blob) else { return }
         let key: ChunkKey = ChunkKey(id, Int(at.chunk))
-        if status == .resident, !book[id].isResident(key.chunk) {
-            book[id].setResident(key.chunk)
+        if status == .resident, !blobTable[id].isResident(key.chunk) {
+            blobTable[id].setResident(key.chunk)
             if !scheduler.isPending(key) {
                 // The chunk came along with others, so the scheduler will not report it.
-                sources.peers?.noteResident(book[id].key, key.chunk)
-                bulk.noteUnrequested(key, from: given?.source, book, now: now)
+                sources.peers?.noteResident(blobTable[id].key, key.chunk)
+                bulk.noteUnrequested(key, from: given?.source, blobTable, now: now)
             }
         }
-        misses.noteFill(key, of: book[id], status, from: given, sources)
+        misses.noteFill(key, of: blobTable[id], status, from: given, sources)
         perform(.filled(key, status, errno: errno, from: given?.source))
     }
 
     private func noteSettled(_ key: ChunkKey, _ resident: Bool, _ source: FetchSource?) {
-        misses.noteSettled(key, of: book[key.blob], resident, source, sources, now: now)
-        if resident { book[key.blob].setResident(key.chunk) }
+        misses.noteSettled(key, of: blobTable[key.blob], resident, source, sources, now: now)
+        if resident { blobTable[key.blob].setResident(key.chunk) }
         if let peers = sources.peers {
-            let blob = book[key.blob].key
+            let blob = blobTable[key.blob].key
             if resident { peers.noteResident(blob, key.chunk) } else { peers.noteFailed(blob, key.chunk) }
         }
-        bulk.noteSettled(key, resident, source, book, now: now)
+        bulk.noteSettled(key, resident, source, blobTable, now: now)
         repairs.noteSettled(key, resident)
     }
 
     private func fail(
         _ key: ChunkKey, _ reason: FetchScheduler.FailureReason, _ refusal: GateProtocol.Refusal = .inputOutput
     ) {
-        misses.noteFailed(key, of: book[key.blob], reason, refusal)
-        guard let handle = book[key.blob].handle else { return }
+        misses.noteFailed(key, of: blobTable[key.blob], reason, refusal)
+        guard let handle = blobTable[key.blob].handle else { return }
         let code: UInt32 = reason == .deadline && settings.limits.outage != nil ? UInt32(ETIMEDOUT) : refusal.rawValue
         gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: code))
     }
@@ -397,7 +401,7 @@ package final class FetchEngine {
         toLocate = []
         misses.noteGateLost()
         perform(.gateLost)
-        book.detachAll()
+        blobTable.detachAll()
         bulk.restartAll(at: now)
         bulk.endSync(now: nil)
         copies.abandon()
@@ -407,10 +411,10 @@ package final class FetchEngine {
 
     private func attach(_ attachments: [BlobAttachment]) {
         for attachment in attachments {
-            let id = book.attach(attachment)
+            let id = blobTable.attach(attachment)
             offerToPeers(id)
-            for chunk in book.takeOrphans(of: attachment.handle) { noteMiss(attachment.handle, chunk) }
-            relay(attachment.key, exchange(&book[id].earlyRelays, with: []).sorted(), within: nil)
+            for chunk in blobTable.takeOrphans(of: attachment.handle) { noteMiss(attachment.handle, chunk) }
+            relay(attachment.key, exchange(&blobTable[id].earlyRelays, with: []).sorted(), within: nil)
         }
         locate()
     }
@@ -418,14 +422,14 @@ package final class FetchEngine {
     /// Tells the cluster which chunks of a blob are resident. False if the blob is not attached.
     @discardableResult
     private func offerToPeers(_ id: BlobID) -> Bool {
-        guard let gate, let handle = book[id].handle else { return false }
-        sources.peers?.attached(book[id].key, handle: handle, on: gate, residency: book[id].residency)
+        guard let gate, let handle = blobTable[id].handle else { return false }
+        sources.peers?.attached(blobTable[id].key, handle: handle, on: gate, residency: blobTable[id].residency)
         return true
     }
 
     private func describe(_ key: BlobKey, _ description: BlobDescription, isMounted: Bool) {
-        let id = book.id(of: key)
-        if let other = book[id].images.image(contradicting: description) {
+        let id = blobTable.id(of: key)
+        if let other = blobTable[id].images.image(contradicting: description) {
             // One of the two manifests is wrong, and its repositories will be of no use.
             logger.warning(
                 "two images describe a blob differently: each repository is read according to its own image",
@@ -435,57 +439,57 @@ package final class FetchEngine {
                     "otherRepository": "\(other.description.reference.name)",
                 ])
         }
-        newForms.formUnion(book.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) })
-        if scheduler.isRegistered(id), !book[id].knownDescriptions.isEmpty {
+        newForms.formUnion(blobTable.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) })
+        if scheduler.isRegistered(id), !blobTable[id].knownDescriptions.isEmpty {
             noteChangedOrigins(of: id)
         } else {
             tellOrigins(of: id)
         }
-        book[id].isRefused = false
-        let waiting: [Int] = exchange(&book[id].waiting, with: [])
-        guard let handle = book[id].handle else { return }
+        blobTable[id].isRefused = false
+        let waiting: [Int] = exchange(&blobTable[id].waiting, with: [])
+        guard let handle = blobTable[id].handle else { return }
         for chunk in waiting { noteMiss(handle, chunk) }
     }
 
     private func refuse(_ key: BlobKey) {
-        let id = book.id(of: key)
-        guard book[id].description == nil else { return }
-        book[id].isRefused = true
-        let waiting: [Int] = exchange(&book[id].waiting, with: [])
+        let id = blobTable.id(of: key)
+        guard blobTable[id].description == nil else { return }
+        blobTable[id].isRefused = true
+        let waiting: [Int] = exchange(&blobTable[id].waiting, with: [])
         for chunk in waiting { fail(ChunkKey(id, chunk), .unknownBlob) }
     }
 
     private func change(_ keys: [BlobKey], _ body: (inout BlobImages) -> Void) {
-        for id in keys.compactMap(book.existing) {
-            book.changeImages(of: id) { body(&$0.images) }
-            if book[id].isComplete { book[id].hasStaleOrigins = true } else { tellOrigins(of: id) }
+        for id in keys.compactMap(blobTable.existing) {
+            blobTable.changeImages(of: id) { body(&$0.images) }
+            if blobTable[id].isComplete { blobTable[id].hasStaleOrigins = true } else { tellOrigins(of: id) }
         }
     }
 
     private func add(layerSources found: [Digest: [Reference]]) {
-        for id in Set(found.keys.flatMap { book.ids(storedAs: $0) }).sorted() {
-            if sources.add(layerSources: found, to: &book[id]) { noteChangedOrigins(of: id) }
+        for id in Set(found.keys.flatMap { blobTable.ids(storedAs: $0) }).sorted() {
+            if sources.add(layerSources: found, to: &blobTable[id]) { noteChangedOrigins(of: id) }
         }
     }
 
     private func forget(_ id: BlobID) {
         perform(.forget(id))
-        book.remove(id)
+        blobTable.remove(id)
     }
 
     /// A complete blob needs its repositories only after damage, so a base layer's are not sorted for each of its images.
     private func noteChangedOrigins(of id: BlobID) {
-        if book[id].isComplete { book[id].hasStaleOrigins = true } else { described.insert(id) }
+        if blobTable[id].isComplete { blobTable[id].hasStaleOrigins = true } else { described.insert(id) }
     }
 
     private func tellDescribed() {
         if !newForms.isEmpty {
             let forms: Set<Digest> = exchange(&newForms, with: [])
             formLookups.count += 1
-            formLookups.last = Task { [locator, pipeline, previous = formLookups.last] in
+            formLookups.last = Task { [locator, fetchQueue, previous = formLookups.last] in
                 let found: [Digest: [Reference]] = await locator.layerSources(of: forms)
                 await previous?.value
-                pipeline.post(.storedSources(found))
+                fetchQueue.post(.storedSources(found))
             }
         }
         guard !described.isEmpty else { return }
@@ -494,14 +498,14 @@ package final class FetchEngine {
 
     /// Tells the scheduler of all repositories that name the blob. Readers may be waiting for a new one.
     private func tellOrigins(of id: BlobID) {
-        book[id].hasStaleOrigins = false
-        let found = sources.origins(of: book[id])
-        book[id].knownDescriptions = found.reduce(into: [:]) { $0[$1.origin.origin] = $1.description }
-        guard let layout = book[id].description?.layout else { return }
-        scheduler.layoutsByOrigin[id] = book[id].knownDescriptions.mapValues(\.layout)
+        blobTable[id].hasStaleOrigins = false
+        let found = sources.origins(of: blobTable[id])
+        blobTable[id].knownDescriptions = found.reduce(into: [:]) { $0[$1.origin.origin] = $1.description }
+        guard let layout = blobTable[id].description?.layout else { return }
+        scheduler.layoutsByOrigin[id] = blobTable[id].knownDescriptions.mapValues(\.layout)
         let origins = found.map(\.origin)
-        guard !scheduler.isRegistered(id) || origins != book[id].knownOrigins else { return }
-        book[id].knownOrigins = origins
+        guard !scheduler.isRegistered(id) || origins != blobTable[id].knownOrigins else { return }
+        blobTable[id].knownOrigins = origins
         scheduler.register(id, layout, from: origins)
         perform(.newSources(id))
     }
@@ -513,11 +517,11 @@ package final class FetchEngine {
         guard gate != nil else { return }
         bulk.rotate(now: now)
         for job in bulk.due(at: now) {
-            guard let (keys, rank) = bulk.batch(of: job, book, scheduler, recordings, now: now) else { continue }
+            guard let (keys, rank) = bulk.batch(of: job, blobTable, scheduler, recordings, now: now) else { continue }
             perform(.want(keys, rank, repair: false))
             locate()
         }
-        bulk.endFinished(book, now: now)
+        bulk.endFinished(blobTable, now: now)
         if let key: ChunkKey = bulk.beginSync(now: now) {
             let at: GateProtocol.ChunkAddress? = address(ofResident: key)
             if !copies.send(to: at, from: at, for: .sync, over: gate) { bulk.endSync(now: nil) }
@@ -525,14 +529,14 @@ package final class FetchEngine {
     }
 
     private func address(ofResident key: ChunkKey) -> GateProtocol.ChunkAddress? {
-        book[key.blob].address(ofResident: key.chunk)
+        blobTable[key.blob].address(ofResident: key.chunk)
     }
 
     private func share(
         _ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation], _ completion: @escaping @Sendable () -> Void
     ) {
         func find(_ chunk: Int, _ blob: BlobKey) -> GateProtocol.ChunkAddress? {
-            book.existing(blob).flatMap { address(ofResident: ChunkKey($0, chunk)) }
+            blobTable.existing(blob).flatMap { address(ofResident: ChunkKey($0, chunk)) }
         }
         let (to, from) = (find(chunk, blob), locations.compactMap { find($0.chunk, $0.blob) }.first)
         if !copies.send(to: to, from: from, for: .sharing(completion: completion), over: gate) { completion() }
@@ -540,16 +544,16 @@ package final class FetchEngine {
 
     /// Fetches those of these chunks that are absent and not on their way.
     private func relay(_ key: BlobKey, _ chunks: [Int], within asker: TraceContext?) {
-        guard gate != nil, let id = book.existing(key), let description = book[id].description else { return }
-        guard book[id].handle != nil else { return book[id].earlyRelays.formUnion(chunks) }
+        guard gate != nil, let id = blobTable.existing(key), let description = blobTable[id].description else { return }
+        guard blobTable[id].handle != nil else { return blobTable[id].earlyRelays.formUnion(chunks) }
         let count = description.layout.index.count
-        let keys = chunks.filter { $0 >= 0 && $0 < count && !book[id].isResident($0) }.map { ChunkKey(id, $0) }
-        if let asker { for key in keys { misses.follow(key, of: book[id], within: asker) } }
+        let keys = chunks.filter { $0 >= 0 && $0 < count && !blobTable[id].isResident($0) }.map { ChunkKey(id, $0) }
+        if let asker { for key in keys { misses.follow(key, of: blobTable[id], within: asker) } }
         if !keys.isEmpty { perform(.want(keys, .relayed, repair: false)) }
     }
 
     private func repair(_ key: BlobKey, _ chunks: [Int], _ completion: @escaping @Sendable (Set<Int>) -> Void) {
-        guard gate != nil, let id = book.existing(key), book[id].description != nil, !chunks.isEmpty else {
+        guard gate != nil, let id = blobTable.existing(key), blobTable[id].description != nil, !chunks.isEmpty else {
             return completion([])
         }
         repairs.add(chunks, of: id, completion: completion)
@@ -559,16 +563,16 @@ package final class FetchEngine {
 
     // MARK: - Questions
 
-    func snapshot() -> FetchPipeline.Snapshot {
-        FetchPipeline.Snapshot(
-            quarantined: scheduler.quarantined.map { book[$0].key }, pendingDemand: scheduler.pendingDemand,
-            used: book.takeUsed())
+    func snapshot() -> FetchEventQueue.Snapshot {
+        FetchEventQueue.Snapshot(
+            quarantined: scheduler.quarantined.map { blobTable[$0].key }, pendingDemand: scheduler.pendingDemand,
+            used: blobTable.takeUsed())
     }
 
     func lostBlobs() -> [BlobKey: Loss] {
         var lost: [BlobKey: Loss] = [:]
-        for (key, loss) in scheduler.lost(now: now) where !book[key.blob].isResident(key.chunk) {
-            lost[book[key.blob].key] = loss
+        for (key, loss) in scheduler.lost(now: now) where !blobTable[key.blob].isResident(key.chunk) {
+            lost[blobTable[key.blob].key] = loss
         }
         return lost
     }
@@ -576,8 +580,8 @@ package final class FetchEngine {
     /// Chunks of blobs that the engine does not know are left out.
     func waits(for addresses: [GateProtocol.ChunkAddress]) -> [GateProtocol.ChunkAddress: ChunkWait] {
         addresses.reduce(into: [:]) { waits, at in
-            guard let id = book.id(ofHandle: at.blob) else { return }
-            waits[at] = ChunkWait(ChunkKey(id, Int(at.chunk)), of: book[id], scheduler, sources, now: now)
+            guard let id = blobTable.id(ofHandle: at.blob) else { return }
+            waits[at] = ChunkWait(ChunkKey(id, Int(at.chunk)), of: blobTable[id], scheduler, sources, now: now)
         }
     }
 

@@ -33,7 +33,7 @@ struct MissTracker {
         self.logger = logger
     }
 
-    mutating func noteMiss(_ key: ChunkKey, of entry: BlobBook.Entry, now: Duration) {
+    mutating func noteMiss(_ key: ChunkKey, of entry: FetchBlobTable.Entry, now: Duration) {
         guard missTimes[key] == nil else { return }
         missTimes[key] = now
         follow(key, of: entry)
@@ -41,7 +41,7 @@ struct MissTracker {
 
     /// Begins to follow a chunk that a reader waits for. If another node waits for it, `asker` is the trace of that
     /// node.
-    mutating func follow(_ key: ChunkKey, of entry: BlobBook.Entry, within asker: TraceContext? = nil) {
+    mutating func follow(_ key: ChunkKey, of entry: FetchBlobTable.Entry, within asker: TraceContext? = nil) {
         let subject = Span.Subject(
             blob: entry.key.blob, manifest: entry.description?.manifest,
             repository: entry.description?.reference.name ?? "", chunk: key.chunk)
@@ -50,7 +50,7 @@ struct MissTracker {
 
     /// Notes chunkgate's verdict on bytes, before the scheduler takes it.
     mutating func noteFill(
-        _ key: ChunkKey, of entry: BlobBook.Entry, _ status: GateProtocol.FillStatus,
+        _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ status: GateProtocol.FillStatus,
         from given: (source: FetchSource?, arrived: Duration)?, _ sources: SourceTable
     ) {
         guard spans.isFollowed(key) else { return }
@@ -71,7 +71,8 @@ struct MissTracker {
     }
 
     mutating func noteSettled(
-        _ key: ChunkKey, of entry: BlobBook.Entry, _ resident: Bool, _ source: FetchSource?, _ sources: SourceTable,
+        _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ resident: Bool, _ source: FetchSource?,
+        _ sources: SourceTable,
         now: Duration
     ) {
         if let came = missTimes.removeValue(forKey: key), resident { metrics.missSeconds.observe(now - came) }
@@ -85,7 +86,7 @@ struct MissTracker {
     }
 
     mutating func noteFailed(
-        _ key: ChunkKey, of entry: BlobBook.Entry, _ reason: FetchScheduler.FailureReason,
+        _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ reason: FetchScheduler.FailureReason,
         _ refusal: GateProtocol.Refusal
     ) {
         missTimes[key] = nil
@@ -103,7 +104,8 @@ struct MissTracker {
             ])
     }
 
-    func noteQuarantined(_ key: ChunkKey, of entry: BlobBook.Entry, _ source: FetchSource, _ sources: SourceTable) {
+    func noteQuarantined(_ key: ChunkKey, of entry: FetchBlobTable.Entry, _ source: FetchSource, _ sources: SourceTable)
+    {
         metrics.mismatches.increment()
         let name =
             switch source {
@@ -140,7 +142,7 @@ struct MissTracker {
         nextExtension = now + interval
         return missTimes.contains { key, since in
             guard now - since >= interval, let step = scheduler.whereabouts(of: key)?.step else { return false }
-            return step != .writing && step != .copying && step != .makingRoom
+            return step != .writing && step != .copying && step != .evicting
         }
     }
 

@@ -21,16 +21,16 @@ struct Recordings {
         for id in all.keys { all[id]?.recorder.access(key) }
     }
 
-    func recorded(_ id: UInt64, _ book: BlobBook) -> FetchPipeline.Recorded {
+    func recorded(_ id: UInt64, _ blobTable: FetchBlobTable) -> FetchEventQueue.Recorded {
         guard let recording = all[id] else { return .init() }
-        var out = FetchPipeline.Recorded()
+        var out = FetchEventQueue.Recorded()
         out.chunks = recording.recorder.count
         out.isFull = recording.recorder.isFull
-        out.isComplete = recording.blobs.allSatisfy { book[$0].isComplete }
+        out.isComplete = recording.blobs.allSatisfy { blobTable[$0].isComplete }
         for run in recording.recorder.runs {
             guard let number = recording.blobs.firstIndex(of: run.blob) else { continue }
             out.runs.append(AccessTrace.Run(blob: number, chunks: run.chunks))
-            if let layout = book[run.blob].description?.layout, run.chunks.upperBound <= layout.index.count {
+            if let layout = blobTable[run.blob].description?.layout, run.chunks.upperBound <= layout.index.count {
                 out.bytes += UInt64(layout.rawRange(of: run.chunks).count)
             }
         }

@@ -26,7 +26,7 @@ package final class GateClient: Sendable {
     private static let backoff = Backoff(first: .milliseconds(100), limit: .seconds(2))
 
     /// Time to wait for a killed predecessor that still holds the gate.
-    static let takenPatienceMilliseconds = 3000
+    static let takenTimeoutMilliseconds = 3000
 
     /// For one consumer.
     package let notices: AsyncStream<Notice>
@@ -35,17 +35,17 @@ package final class GateClient: Sendable {
     private let arena: Arena
     private let logger: Logger
     private let sending: WorkQueue
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let isStopped = Monitor(false)
     private let connection = Mutex<GateConnection?>(nil)
     private let refusal = Mutex(false)
 
     /// Makes the client. `start` begins to connect.
-    package init(path: String, arena: Arena, pipeline: FetchPipeline, logger: Logger) throws(SystemError) {
+    package init(path: String, arena: Arena, fetchQueue: FetchEventQueue, logger: Logger) throws(SystemError) {
         self.path = path
         self.arena = arena
         self.logger = logger
-        self.pipeline = pipeline
+        self.fetchQueue = fetchQueue
         (notices, publisher) = AsyncStream.makeStream(of: Notice.self)
         sending = try WorkQueue("gate-send", threads: 1)
     }
@@ -97,7 +97,7 @@ package final class GateClient: Sendable {
                 // The gate's refusal can get lost when it ends the connection at once. So other errors do not undo a
                 // refusal.
                 if let since = takenSince {
-                    if Monotonic.now.milliseconds(since: since) >= Self.takenPatienceMilliseconds {
+                    if Monotonic.now.milliseconds(since: since) >= Self.takenTimeoutMilliseconds {
                         refusal.withLock { $0 = true }
                         let message: String = "chunkgate at \(path) refuses this agent: another one is connected"
                         publisher.yield(.refused(AgentError(.gateTaken, message)))
@@ -127,7 +127,7 @@ package final class GateClient: Sendable {
         switch try connection.receiveOne() {
         case .helloReply(let gap, _):
             self.connection.withLock { $0 = connection }
-            pipeline.post(.gateUp(connection))
+            fetchQueue.post(.gateUp(connection))
             publisher.yield(.up(connection, integrityGap: gap))
             return connection
         case .reply(let errno, _, let message):
@@ -146,7 +146,7 @@ package final class GateClient: Sendable {
             if case .image(let info) = event {
                 publisher.yield(.image(connection, info))
             } else {
-                pipeline.post(.gate(connection: connection.number, event))
+                fetchQueue.post(.gate(connection: connection.number, event))
             }
         }
         connection.close()
@@ -154,7 +154,7 @@ package final class GateClient: Sendable {
         if !isStopped.withLock({ $0 }) {
             logger.warning("connection to chunkgate ended", metadata: ["error": "\(end)"])
         }
-        pipeline.post(.gateDown)
+        fetchQueue.post(.gateDown)
         publisher.yield(.down)
     }
 
@@ -170,7 +170,7 @@ package final class GateClient: Sendable {
         _ request: GateProtocol.Request, descriptors: [File] = [], timeout: Duration = slowCall,
         over connection: GateConnection? = nil
     ) async throws(AgentError) -> GateConnection.Reply {
-        guard let connection = connection ?? current else { throw GateConnection.away }
+        guard let connection = connection ?? current else { throw GateConnection.unavailable }
         let reply = try await connection.call(request, descriptors: descriptors, timeout: timeout, on: sending)
         if case .reply(let errno, _, let message) = reply.events.last, errno != 0 {
             throw AgentError(.gateRefused, "chunkgate: \(message)", errno: Int32(clamping: errno))
@@ -211,7 +211,7 @@ package final class GateClient: Sendable {
     }
 
     func open(_ request: GateProtocol.Request, _ descriptors: [File]) async throws(AgentError) -> Opened {
-        guard let connection = current else { throw GateConnection.away }
+        guard let connection = current else { throw GateConnection.unavailable }
         let events = try await call(request, descriptors: descriptors, over: connection).events
         guard case .image(let info) = events.last else { throw Self.unexpected(events) }
         return Opened(info: info, connection: connection)

@@ -69,7 +69,7 @@ package final class GateConnection: Sendable {
     ) async throws(AgentError) -> Reply {
         let result: Result<Reply, AgentError> = await withCheckedContinuation { continuation in
             let opened: Result<UInt32, AgentError> = pending.withLock { pending in
-                guard !pending.isClosed else { return .failure(Self.away) }
+                guard !pending.isClosed else { return .failure(Self.unavailable) }
                 guard pending.calls.count < Self.maxCalls else {
                     return .failure(AgentError(.gateTimeout, "\(Self.maxCalls) requests are waiting for chunkgate"))
                 }
@@ -110,7 +110,7 @@ package final class GateConnection: Sendable {
         }
     }
 
-    package static let away = AgentError(.gateAway, "no connection to chunkgate")
+    package static let unavailable = AgentError(.gateAway, "no connection to chunkgate")
 
     // MARK: - Receiving
 
@@ -132,7 +132,7 @@ package final class GateConnection: Sendable {
                     guard error.errno == EAGAIN else { throw error }
                     continue
                 }
-                guard let message else { return Self.away }
+                guard let message else { return Self.unavailable }
                 let (event, number) = try decode(message.bytes)
                 if !deliver(event, message.descriptors, number) { onEvent(event) }
             }
@@ -197,6 +197,6 @@ package final class GateConnection: Sendable {
             pending.isClosed = true
             return exchange(&pending.calls, with: [:]).values
         }
-        for call in calls { call.continuation.resume(returning: .failure(Self.away)) }
+        for call in calls { call.continuation.resume(returning: .failure(Self.unavailable)) }
     }
 }

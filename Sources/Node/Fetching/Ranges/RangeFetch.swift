@@ -20,11 +20,11 @@ final class RangeFetch: Sendable {
         let layout: BlobLayout
         let decoders: DecodePool
         let resume: SourceExchange.Resume
-        let results: FetchPipeline
+        let results: FetchEventQueue
     }
 
     let plan: RangePlan
-    private let parts: Dependencies
+    private let dependencies: Dependencies
     /// Whether the source sends the frames of the blob's seek table. Peers make their own.
     private let hasStoredFrames: Bool
     private let state: Mutex<State>
@@ -60,13 +60,13 @@ final class RangeFetch: Sendable {
         var onDone: (@Sendable (_ delivered: Int, _ bytes: UInt64) -> Void)?
     }
 
-    init(plan: RangePlan, _ parts: Dependencies, now: Duration) {
+    init(plan: RangePlan, _ dependencies: Dependencies, now: Duration) {
         begun = (now, Monotonic.now)
         self.plan = plan
-        self.parts = parts
+        self.dependencies = dependencies
         state = Mutex(State(rank: plan.rank))
-        let rawBytes: Int = max(1, parts.layout.rawRange(of: plan.chunks).count)
-        hasStoredFrames = parts.layout.hasFrames && plan.source.peer == nil
+        let rawBytes: Int = max(1, dependencies.layout.rawRange(of: plan.chunks).count)
+        hasStoredFrames = dependencies.layout.hasFrames && plan.source.peer == nil
         wireRatio = hasStoredFrames ? 1 : min(1, Double(plan.stored.count) / Double(rawBytes))
     }
 
@@ -87,7 +87,7 @@ final class RangeFetch: Sendable {
     /// Raises the rank, since a reader waits for the range now.
     func hasten() {
         state.withLock { $0.rank = .demand }
-        parts.slots.wake(range: plan.id)
+        dependencies.slots.wake(range: plan.id)
     }
 
     /// Takes the next bytes of the range: see `SourceExchange.FramedSink`.
@@ -99,9 +99,9 @@ final class RangeFetch: Sendable {
             var rest = piece.dropFirst(again)
             while !rest.isEmpty, state.delivered < plan.chunks.count {
                 let chunk = plan.chunks.lowerBound + state.delivered
-                let rawSize: Int = parts.layout.index[chunk].size
+                let rawSize: Int = dependencies.layout.index[chunk].size
                 let frameSize: Int? =
-                    hasStoredFrames ? parts.layout.storedRange(of: chunk..<chunk + 1).count : peerFrame?.size
+                    hasStoredFrames ? dependencies.layout.storedRange(of: chunk..<chunk + 1).count : peerFrame?.size
                 let size: Int = frameSize ?? rawSize
                 guard let slot = slot(rawSize, frameSize, &state) else {
                     // The bytes taken from this piece stay taken. libcurl offers all of it again.
@@ -128,8 +128,8 @@ final class RangeFetch: Sendable {
         let request: SlotQueue.Request = SlotQueue.Request(
             range: plan.id, size: size, frameSize: frameSize ?? 0, rank: state.rank, source: plan.source,
             yieldsToReaders: plan.yieldsToReaders)
-        state.slot = parts.slots.take(request, resume: parts.resume)
-        if let slot: UInt32 = state.slot { parts.arena.populate(slot: slot, size: request.size) }
+        state.slot = dependencies.slots.take(request, resume: dependencies.resume)
+        if let slot: UInt32 = state.slot { dependencies.arena.populate(slot: slot, size: request.size) }
         return state.slot
     }
 
@@ -140,26 +140,26 @@ final class RangeFetch: Sendable {
             state.frame = frame
             frame.write(source, part.count, at: state.filled)
         } else {
-            parts.arena.slot(slot).baseAddress.map { _ = memcpy($0 + state.filled, source, part.count) }
+            dependencies.arena.slot(slot).baseAddress.map { _ = memcpy($0 + state.filled, source, part.count) }
         }
     }
 
     private func handOn(_ chunk: Int, _ slot: UInt32, deltas: (any DeltaDecoder)?, _ state: inout State) {
-        let size = parts.layout.index[chunk].size
+        let size = dependencies.layout.index[chunk].size
         state.delivered += 1
         state.filled = 0
         state.slot = nil
         guard let frame = state.frame.take() else { return fill(chunk, slot, size) }
         state.decoding += 1
-        parts.slots.markDecoding(slot)
-        let output = UnsafeMutableRawBufferPointer(rebasing: parts.arena.slot(slot).prefix(size))
-        parts.decoders.decode(frame, as: deltas.map { ($0, chunk) }, into: output) { isGood in
+        dependencies.slots.markDecoding(slot)
+        let output = UnsafeMutableRawBufferPointer(rebasing: dependencies.arena.slot(slot).prefix(size))
+        dependencies.decoders.decode(frame, as: deltas.map { ($0, chunk) }, into: output) { isGood in
             if isGood {
                 self.fill(chunk, slot, size)
             } else {
-                self.parts.slots.abandon(slot)
+                self.dependencies.slots.abandon(slot)
                 let key = ChunkKey(self.plan.blob, chunk)
-                self.parts.results.post(
+                self.dependencies.results.post(
                     deltas == nil ? .undecodable(key, of: self.plan) : .deltaFailed(key, range: self.plan.id))
             }
             self.noteDecoded()
@@ -167,11 +167,12 @@ final class RangeFetch: Sendable {
     }
 
     private func fill(_ chunk: Int, _ slot: UInt32, _ size: Int) {
-        let connection = parts.gate.number
-        parts.slots.markSent(slot, connection: connection, from: plan.source)
+        let connection = dependencies.gate.number
+        dependencies.slots.markSent(slot, connection: connection, from: plan.source)
         let request = GateProtocol.Request.fill(
-            at: .init(blob: parts.handle, chunk: UInt32(chunk)), slot: slot, length: UInt32(size), repair: plan.repair)
-        if !parts.gate.send(request) { parts.slots.giveBack(slot, connection: connection) }
+            at: .init(blob: dependencies.handle, chunk: UInt32(chunk)), slot: slot, length: UInt32(size),
+            repair: plan.repair)
+        if !dependencies.gate.send(request) { dependencies.slots.giveBack(slot, connection: connection) }
     }
 
     private func noteDecoded() {
@@ -187,7 +188,7 @@ final class RangeFetch: Sendable {
     /// Ends the range, since no more bytes come. When every frame is decoded, `onDone` is called with the number of
     /// chunks handed on.
     func end(_ onDone: @escaping @Sendable (_ delivered: Int, _ bytes: UInt64) -> Void) {
-        parts.slots.forget(range: plan.id)
+        dependencies.slots.forget(range: plan.id)
         let (now, slot) = state.withLock { state -> ((Int, UInt64)?, UInt32?) in
             state.frame = nil
             let slot: UInt32? = state.slot.take()
@@ -195,7 +196,7 @@ final class RangeFetch: Sendable {
             state.onDone = onDone
             return (nil, slot)
         }
-        if let slot { parts.slots.abandon(slot) }
+        if let slot { dependencies.slots.abandon(slot) }
         if let now { onDone(now.0, now.1) }
     }
 }

@@ -18,7 +18,7 @@ struct RangeRunner {
     let slots: Slots
     private let arena: Arena
     private let decoders: DecodePool
-    private let results: FetchPipeline
+    private let results: FetchEventQueue
     private let metrics: AgentMetrics
     private let logger: Logger
     private var running: [UInt64: (request: SourceRequest, range: RangeFetch, task: Task<Void, Never>)] = [:]
@@ -30,7 +30,7 @@ struct RangeRunner {
     private var nextSample: Duration = .zero
 
     init(
-        arena: Arena, limits: SlotPool.Limits = SlotPool.Limits(), decoders: DecodePool, results: FetchPipeline,
+        arena: Arena, limits: SlotPool.Limits = SlotPool.Limits(), decoders: DecodePool, results: FetchEventQueue,
         metrics: AgentMetrics, logger: Logger
     ) {
         slots = Slots(limits, in: arena)

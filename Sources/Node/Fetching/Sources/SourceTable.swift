@@ -28,7 +28,7 @@ package struct SourceTable: Sendable {
     }
 
     /// The name of a source for people.
-    func name(of source: FetchSource, _ blob: BlobBook.Entry) -> String {
+    func name(of source: FetchSource, _ blob: FetchBlobTable.Entry) -> String {
         switch source {
         case .local: "disk"
         case .peer(let name, _): "peer/\(name)"
@@ -38,18 +38,18 @@ package struct SourceTable: Sendable {
     }
 
     /// The repository that a source stands for. For other sources it is the best one of the blob.
-    func reference(of source: FetchSource, _ blob: BlobBook.Entry) -> Reference? {
+    func reference(of source: FetchSource, _ blob: FetchBlobTable.Entry) -> Reference? {
         source.origin.flatMap { repositories[$0] } ?? blob.description?.reference
     }
 
     /// The stores, then all repositories that have the blob, each with the description of the blob there.
-    func origins(of blob: BlobBook.Entry) -> [(origin: BlobOrigin, description: BlobDescription)] {
+    func origins(of blob: FetchBlobTable.Entry) -> [(origin: BlobOrigin, description: BlobDescription)] {
         guard let description = blob.description else { return [] }
         return storeOrigins.map { (BlobOrigin($0, isStore: true), description) } + blob.images.sources
     }
 
     /// Adds an image and its repositories to a blob. It replaces an earlier description from the same manifest.
-    mutating func add(_ description: BlobDescription, isMounted: Bool, to blob: inout BlobBook.Entry) {
+    mutating func add(_ description: BlobDescription, isMounted: Bool, to blob: inout FetchBlobTable.Entry) {
         let named = description.origins.map {
             BlobImages.Repository(
                 origin: repositories.origin(of: $0.reference, storing: description.stored.digest, among: blob.images),
@@ -60,7 +60,7 @@ package struct SourceTable: Sendable {
 
     /// Adds repositories that are known to have stored blobs, given by their digests, the most recent first. They count
     /// as unconfirmed, so they are asked only when the image's own repositories fail. Returns whether one was new.
-    mutating func add(layerSources: [Digest: [Reference]], to blob: inout BlobBook.Entry) -> Bool {
+    mutating func add(layerSources: [Digest: [Reference]], to blob: inout FetchBlobTable.Entry) -> Bool {
         var isNew: Bool = false
         for stored in blob.images.storedDigests {
             for reference in (layerSources[stored] ?? []).reversed() {
@@ -72,7 +72,7 @@ package struct SourceTable: Sendable {
     }
 
     /// Replaces the repositories from which containerd has pulled a blob. Returns whether they have changed.
-    mutating func set(_ pulled: [PulledBlob], of blob: inout BlobBook.Entry) -> Bool {
+    mutating func set(_ pulled: [PulledBlob], of blob: inout FetchBlobTable.Entry) -> Bool {
         guard pulled != blob.images.pulls.map(\.blob) else { return false }
         blob.images.pulls = []
         for each in pulled {
@@ -84,12 +84,12 @@ package struct SourceTable: Sendable {
     }
 
     /// Forgets the repositories that no blob names, once there may be many, and returns them.
-    mutating func sweep(_ book: inout BlobBook) -> [Origin] {
+    mutating func sweep(_ blobTable: inout FetchBlobTable) -> [Origin] {
         guard repositories.isSweepDue else { return [] }
         var used: Set<Origin> = []
-        for id in book.ids {
-            used.formUnion(book[id].images.pruneOrigins())
-            used.formUnion(book[id].knownOrigins.map(\.origin))
+        for id in blobTable.ids {
+            used.formUnion(blobTable[id].images.pruneOrigins())
+            used.formUnion(blobTable[id].knownOrigins.map(\.origin))
         }
         return repositories.keep(only: used)
     }

@@ -16,7 +16,7 @@ package final class StoreSource: NamedChunkSource {
     /// The time for which a store in trouble is left alone.
     private static let backoff = Backoff(first: .seconds(5), limit: pause)
     /// A store counts as in trouble when a request is cancelled after this time and has brought no bytes.
-    private static let patience = Duration.seconds(2)
+    private static let timeout = Duration.seconds(2)
     /// Limit of missing blobs that are remembered. Beyond it all are forgotten.
     private static let maxMissing = 4096
     /// Bytes of an error response that are read.
@@ -92,7 +92,7 @@ package final class StoreSource: NamedChunkSource {
         } catch {
             if error.code == .cancelled {
                 // The registry was quicker, so the request was cancelled.
-                if error.bytesDelivered == 0, ContinuousClock.now - start > Self.patience { noteTrouble() }
+                if error.bytesDelivered == 0, ContinuousClock.now - start > Self.timeout { noteTrouble() }
                 return RangeEnd(name, failure: .absent, word: error.reason)
             }
             noteTrouble()

@@ -15,15 +15,15 @@ final class DuplicateChunks {
     /// Limit of pulled layers whose image is not open yet.
     private static let maxPulled: Int = 4096
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let isSupported: Bool
     private var pulled: Set<Digest> = []
     /// Blobs that wait for their turn. They are no sources yet, so that all copies of a chunk end up in one place.
     private var waiting: Set<BlobKey> = []
     private var lastTurn: Task<Void, Never>?
 
-    nonisolated init(_ parts: ImageDependencies, directory: String) {
-        self.parts = parts
+    nonisolated init(_ dependencies: ImageDependencies, directory: String) {
+        self.dependencies = dependencies
         isSupported = [.xfs, .btrfs].contains(try? File(naming: directory).fileSystem())
     }
 
@@ -47,15 +47,16 @@ final class DuplicateChunks {
     }
 
     private func share(_ key: BlobKey, _ index: ChunkIndex) async throws {
-        try await parts.catalogue.addLocations(of: key, index)
+        try await dependencies.catalogue.addLocations(of: key, index)
         for first in stride(from: 0, to: index.count, by: Self.batchSize) {
-            guard await parts.pipeline.handle(of: key) != nil else { return }
+            guard await dependencies.fetchQueue.handle(of: key) != nil else { return }
             let chunks: Range<Int> = first..<min(first + Self.batchSize, index.count)
-            let found: [[ChunkLocation]] = try await parts.catalogue.locations(of: chunks.map { index[$0].digest })
+            let found: [[ChunkLocation]] = try await dependencies.catalogue.locations(
+                of: chunks.map { index[$0].digest })
             let start: ContinuousClock.Instant = .now
             for (chunk, locations) in zip(chunks, found) {
                 let earlier = locations.filter { $0.blob == key ? $0.chunk < chunk : !waiting.contains($0.blob) }
-                if !earlier.isEmpty { await parts.pipeline.share(chunk, of: key, with: earlier) }
+                if !earlier.isEmpty { await dependencies.fetchQueue.share(chunk, of: key, with: earlier) }
             }
             // The gate reads both copies. Like hydration, this leaves three quarters of the disk to containers.
             try await Task.sleep(for: min((.now - start) * 3, .seconds(5)))

@@ -16,7 +16,7 @@ package struct Evictor {
     /// Time for which a user's command waits for another operation on an image, such as its takeover after a restart.
     private static let busyTimeout: Duration = .seconds(20)
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let locks: ImageLocks
     let preheat: PreheatHolds
@@ -45,11 +45,11 @@ package struct Evictor {
     private func collectIdle(
         _ collection: EvictionPolicy, dryRun: Bool
     ) async throws -> (removed: [GarbageItem], busy: [Digest]) {
-        let images = try await parts.gate.list()
+        let images = try await dependencies.gate.list()
         // Only the catalogue knows which images are pinned. If it cannot be read, nothing is removed.
         let records: [CatalogueImage]
-        do throws(CatalogueError) { records = try await parts.catalogue.images() } catch {
-            parts.metrics.catalogueErrors[error.reason].increment()
+        do throws(CatalogueError) { records = try await dependencies.catalogue.images() } catch {
+            dependencies.metrics.catalogueErrors[error.reason].increment()
             throw error
         }
         let byDigest = Dictionary(records.map { ($0.manifest, $0) }, uniquingKeysWith: { first, _ in first })
@@ -78,7 +78,7 @@ package struct Evictor {
             } else {
                 do { freed = try await remove(info.manifest) } catch let error as AgentError {
                     // The image was mounted meanwhile, or is damaged. The next one is tried.
-                    parts.logger.warning(
+                    dependencies.logger.warning(
                         "an image could not be removed",
                         metadata: ["manifest": "\(info.manifest)", "error": "\(error)"])
                     continue
@@ -97,26 +97,26 @@ package struct Evictor {
     /// that and throws `notFound`.
     package func setPinned(_ digest: Digest, _ isPinned: Bool) async throws {
         try await locks.exclusively(digest) {
-            guard try await parts.catalogue.setPinned(digest, isPinned) else {
+            guard try await dependencies.catalogue.setPinned(digest, isPinned) else {
                 throw AgentError(
                     .notFound, "the catalogue does not have image \(digest): mount it by its reference first")
             }
         }
         await kept.tell()
-        parts.logger.info(
+        dependencies.logger.info(
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
     }
 
     private func remove(_ digest: Digest) async throws -> UInt64 {
         try await locks.exclusively(digest) {
             // The image may have been pinned since it was chosen.
-            guard try await parts.catalogue.image(digest)?.isPinned != true else {
+            guard try await dependencies.catalogue.image(digest)?.isPinned != true else {
                 throw AgentError(.conflict, "image \(digest) is pinned")
             }
             guard !preheat.images.contains(digest) else { throw AgentError(.conflict, "image \(digest) is preheated") }
             await replayer.learner.finish(digest)
-            let freed = try await parts.gate.removeImage(digest)
-            parts.metrics.evictedBytes.increment(by: freed)
+            let freed = try await dependencies.gate.removeImage(digest)
+            dependencies.metrics.evictedBytes.increment(by: freed)
             await forget(digest, "\(freed) bytes", ["bytes": "\(freed)"])
             return freed
         }
@@ -129,8 +129,8 @@ package struct Evictor {
     }
 
     private func forget(_ digest: Digest, _ detail: String, _ metadata: Logger.Metadata) async {
-        parts.metrics.events.note(.imageRemoved, "\(digest)", detail)
-        parts.logger.info("image removed", metadata: metadata.merging(["manifest": "\(digest)"]) { $1 })
+        dependencies.metrics.events.note(.imageRemoved, "\(digest)", detail)
+        dependencies.logger.info("image removed", metadata: metadata.merging(["manifest": "\(digest)"]) { $1 })
         await forget(digest)
     }
 
@@ -142,19 +142,19 @@ package struct Evictor {
         if keys.isEmpty { keys = await recorder.attempt { try await $0.image(digest)?.blobs.map(\.key) ?? [] } ?? [] }
         // Another image may have come meanwhile.
         let alone: [BlobKey] = withdraw(keys, of: digest)
-        parts.cluster?.images.part(digest, alone: alone)
+        dependencies.cluster?.images.part(digest, alone: alone)
         table.states[digest] = nil
         await recorder.attempt { try await $0.remove(digest) }
         await removeFiles(of: digest, keys)
     }
 
     private func removeFiles(of digest: Digest, _ keys: [BlobKey]) async {
-        let content: ContentStore = parts.content
-        let listing: ManifestListing? = await parts.disk.run {
+        let content: ContentStore = dependencies.content
+        let listing: ManifestListing? = await dependencies.disk.run {
             content.remove(.image, digest)
             return content.listing(of: digest)
         }
-        await table.readListings(parts)
+        await table.readListings(dependencies)
         // It is being pulled again, or the other images are not known. If it stays away, `MetadataSweeper` comes.
         guard locks.held[digest] == nil, table.isComplete else { return }
         let needed: Set<Digest> = Set(locks.neededLayers.joined())
@@ -169,7 +169,7 @@ package struct Evictor {
         for pair in listing?.pairs ?? [] where !needed.contains(pair.content) {
             if !table.states.has(.listed(.checkpoints(pair))) { layers.forget(unlisted: pair) }
         }
-        await parts.disk.run {
+        await dependencies.disk.run {
             for name in names { content.remove(.access, name) }
             content.removeFiles(of: digest, unshared: files)
             for index in indexes { content.remove(.index, index) }
@@ -189,8 +189,8 @@ package struct Evictor {
         let alone: [BlobKey] = table.alone(dropped, but: digest)
         hydrator.stop(digest)
         replayer.stop(digest)
-        parts.pipeline.post(.detach(alone))
-        parts.pipeline.post(.removed(digest, dropped))
+        dependencies.fetchQueue.post(.detach(alone))
+        dependencies.fetchQueue.post(.removed(digest, dropped))
         return alone
     }
 
@@ -206,7 +206,7 @@ package struct Evictor {
         guard await locks.waitUntilIdle([digest], until: .now + Self.busyTimeout) else {
             throw AgentError(.conflict, "another operation on \(name) is still running: try again")
         }
-        guard try await parts.catalogue.image(digest)?.isPinned != true else {
+        guard try await dependencies.catalogue.image(digest)?.isPinned != true else {
             throw AgentError(.conflict, "\(name) is pinned: run chunkctl unpin \(digest.short) first")
         }
         do {
@@ -221,7 +221,9 @@ package struct Evictor {
     /// or nil if the image stays.
     func removeIfUnused(_ digest: Digest) async throws -> UInt64? {
         if preheat.images.contains(digest) { return nil }
-        guard locks.held[digest] == nil, try await parts.catalogue.image(digest)?.isPinned != true else { return nil }
+        guard locks.held[digest] == nil, try await dependencies.catalogue.image(digest)?.isPinned != true else {
+            return nil
+        }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError
             where error.refusal == .busy || error.code == .conflict
         {
@@ -233,12 +235,12 @@ package struct Evictor {
     /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.
     package func removeSpareLayers() async -> UInt64 {
         var freed: UInt64 = 0
-        do { freed = try await parts.gate.removeLayers(but: Set(locks.neededLayers.joined())) } catch {
+        do { freed = try await dependencies.gate.removeLayers(but: Set(locks.neededLayers.joined())) } catch {
             // An earlier chunkgate does not know the request.
             if (error as? AgentError)?.errno != ENOSYS { ToleratedErrors.note("cannot remove unused layers", error) }
         }
-        parts.metrics.evictedBytes.increment(by: freed)
-        if freed > 0 { parts.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }
+        dependencies.metrics.evictedBytes.increment(by: freed)
+        if freed > 0 { dependencies.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }
         return freed
     }
 
@@ -261,12 +263,12 @@ package struct Evictor {
 
     /// Unmounts an image. If it is in use, the error has the gate's message, which names the users.
     private func unmount(_ digest: Digest) async throws(AgentError) {
-        try await parts.gate.closeImage(digest)
+        try await dependencies.gate.closeImage(digest)
         noteUnmounted(digest)
     }
 
     func noteUnmounted(_ digest: Digest) {
-        parts.pipeline.post(.unmounted(digest, table.states[digest]?.keys ?? []))
+        dependencies.fetchQueue.post(.unmounted(digest, table.states[digest]?.keys ?? []))
         Task { await recorder.attempt { try await $0.removeUnprovenOrigins(of: digest) } }
         hydrator.stop(digest)
         replayer.stop(digest)

@@ -10,7 +10,7 @@ import LinuxSystem
 /// process is away.
 @ImageActor
 package final class KeptImages {
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     private let locks: ImageLocks
     private let preheat: PreheatHolds
@@ -18,8 +18,10 @@ package final class KeptImages {
     private var told: (connection: UInt64, images: Set<Digest>)?
     private var lastCall: Task<Void, Never>?
 
-    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks, _ preheat: PreheatHolds) {
-        (self.parts, self.table, self.locks, self.preheat) = (parts, table, locks, preheat)
+    nonisolated init(
+        _ dependencies: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks, _ preheat: PreheatHolds
+    ) {
+        (self.dependencies, self.table, self.locks, self.preheat) = (dependencies, table, locks, preheat)
     }
 
     /// Calls run in order, so that an older list cannot replace a newer one.
@@ -34,14 +36,14 @@ package final class KeptImages {
 
     private func tellNow() async {
         let pinned: [Digest]? = await tolerating("cannot list pinned images") {
-            try await parts.catalogue.pinnedImages()
+            try await dependencies.catalogue.pinnedImages()
         }
-        guard let pinned, let gate = parts.gate.current else { return }
+        guard let pinned, let gate = dependencies.gate.current else { return }
         let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
         let images: Set<Digest> = preheat.images.union(pinned).union(fetched)
         guard told?.connection != gate.number || told?.images != images else { return }
         // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
-        do { try await parts.gate.keepImages(images) } catch {
+        do { try await dependencies.gate.keepImages(images) } catch {
             guard (error as? AgentError)?.errno == ENOSYS else { return }
         }
         told = (gate.number, images)

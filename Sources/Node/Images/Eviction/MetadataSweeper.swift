@@ -13,8 +13,8 @@ final class MetadataSweeper {
     private var lastSweep: ContinuousClock.Instant = .now
 
     func sweepIfDue(_ evictor: Evictor) async {
-        let (parts, table, locks): (ImageDependencies, ImageTable, ImageLocks) = (
-            evictor.parts, evictor.table, evictor.locks
+        let (dependencies, table, locks): (ImageDependencies, ImageTable, ImageLocks) = (
+            evictor.dependencies, evictor.table, evictor.locks
         )
         // A model's download can outlast the interval.
         guard lastSweep.duration(to: .now) >= .seconds(Self.interval), locks.neededLayers.isEmpty else { return }
@@ -23,14 +23,18 @@ final class MetadataSweeper {
         // An image is recorded before the gate opens it.
         for digest in (await evictor.recorder.attempt { try await $0.manifests() } ?? [:]).keys {
             guard table.states[digest] == nil, !locks.isBusy(digest) else { continue }
-            await locks.exclusively(digest) { if await Self.isAbsent(digest, parts) { await evictor.forget(digest) } }
+            await locks.exclusively(digest) {
+                if await Self.isAbsent(digest, dependencies) { await evictor.forget(digest) }
+            }
         }
         guard table.isComplete else { return }
         let images: Set<Digest> = Set(table.states.keys).union(locks.held.keys)
-        await parts.disk.run { [content = parts.content] in content.removeAbandoned(before: time, images: images) }
+        await dependencies.disk.run { [content = dependencies.content] in
+            content.removeAbandoned(before: time, images: images)
+        }
     }
 
-    private static func isAbsent(_ digest: Digest, _ parts: ImageDependencies) async -> Bool {
-        do { return try await parts.gate.find(digest) == nil } catch { return false }
+    private static func isAbsent(_ digest: Digest, _ dependencies: ImageDependencies) async -> Bool {
+        do { return try await dependencies.gate.find(digest) == nil } catch { return false }
     }
 }

@@ -26,13 +26,13 @@ package final class SpaceManager {
     /// Time for which pieces and the mirror's blobs stay after their last use, like images.
     private static let leastAge = Duration.seconds(EvictionPolicy.leastAge)
     /// Limit of the wait for another eviction, which may itself wait for the caller's image.
-    private static let turnPatience = Duration.seconds(10)
+    private static let turnTimeout = Duration.seconds(10)
     /// Time until the next attempt after one that freed too little.
     private static let pauseAfterNothing = Duration.seconds(30)
     /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
     private static let roomStep: UInt64 = 128 << 20
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let evictor: Evictor
     private let hydrator: Hydrator
     /// Nil without peers.
@@ -46,7 +46,7 @@ package final class SpaceManager {
     /// The reason why the cache could not be held to its quota last time. Empty when it could.
     private var quotaProblem = ""
     /// Whether the disk is nearly full and no image could be removed.
-    package private(set) var isSpaceShort = false
+    package private(set) var isSpaceLow = false
     /// Whether the last attempt to make room for a write found nothing to remove.
     private var isWriteRefused: Bool = false
     /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
@@ -60,15 +60,15 @@ package final class SpaceManager {
     private var lastPull: ContinuousClock.Instant = .now
 
     nonisolated init(
-        _ parts: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
+        _ dependencies: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
         _ settings: AgentSettings, _ budget: SpaceBudget, _ shrinkMirror: @escaping Shrink
     ) {
-        (self.parts, self.evictor, self.hydrator, self.exchange) = (parts, evictor, hydrator, exchange)
+        (self.dependencies, self.evictor, self.hydrator, self.exchange) = (dependencies, evictor, hydrator, exchange)
         self.shrinkMirror = shrinkMirror
         downloads = budget
         budget.setMinFree(percent: settings.quota.minFreePercent)
         directory = settings.stateDirectory
-        duplicates = DuplicateChunks(parts, directory: directory + "/agent")
+        duplicates = DuplicateChunks(dependencies, directory: directory + "/agent")
         quota = settings.quota
     }
 
@@ -82,7 +82,7 @@ package final class SpaceManager {
             quotaProblem = ""
         } catch {
             if quotaProblem != "\(error)" {
-                parts.logger.error(
+                dependencies.logger.error(
                     "the cache is over its quota and nothing can be removed",
                     metadata: ["bytes": "\(resident)", "quota": "\(quota.highWaterBytes)", "error": "\(error)"])
             }
@@ -98,16 +98,16 @@ package final class SpaceManager {
         // The disk's figures do not show whether a write would be refused again.
         if isWriteRefused, let pause, ContinuousClock.now < pause.until { return }
         isWriteRefused = false
-        guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceShort(nil) }
-        if outlook.isScarce, parts.registry.dropTemporaryCopies(onlyOptional: true) { return }
+        guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceLow(nil) }
+        if outlook.isScarce, dependencies.registry.dropTemporaryCopies(onlyOptional: true) { return }
         // An alarm is raised only right after an attempt.
-        guard !isEvicting, !isPaused(outlook) || outlook.isShort && !isSpaceShort else { return }
+        guard !isEvicting, !isPaused(outlook) || outlook.isLow && !isSpaceLow else { return }
         isEvicting = true
         defer { isEvicting = false }
         var reason: String = "all cached images are in use, pinned, preheated, or were used in the last two minutes"
         do { try await evict(outlook) } catch { reason = "\(error)" }
         // Shared extents free less than was counted, and the next check then goes on.
-        setSpaceShort(await self.outlook()?.isShort == true && pause != nil ? reason : nil)
+        setSpaceLow(await self.outlook()?.isLow == true && pause != nil ? reason : nil)
     }
 
     /// Evicts unused caches for the running downloads and `bytes` more, before they are written. It refuses nothing.
@@ -116,7 +116,7 @@ package final class SpaceManager {
         defer { isEvicting = false }
         guard let outlook: Outlook = await outlook(adding: bytes), outlook.excess > 0 else { return }
         // The kubelet would evict pods, which costs more than fetching a recently used image again.
-        let isUrgent: Bool = outlook.isScarce && !outlook.isShort && !isPreheat
+        let isUrgent: Bool = outlook.isScarce && !outlook.isLow && !isPreheat
         guard isUrgent || !isPaused(outlook) else { return }
         await tolerating("cannot evict caches") { try await evict(outlook, adding: bytes) }
         guard isUrgent, let left: Outlook = await self.outlook(adding: bytes), left.isScarce else { return }
@@ -131,7 +131,7 @@ package final class SpaceManager {
 
     /// Waits for another eviction, and sets `isEvicting`. False if that takes too long.
     private func beginEvicting() async -> Bool {
-        let deadline: ContinuousClock.Instant = .now + Self.turnPatience
+        let deadline: ContinuousClock.Instant = .now + Self.turnTimeout
         while isEvicting {
             guard ContinuousClock.now < deadline, (try? await Task.sleep(for: .milliseconds(20))) != nil else {
                 return false
@@ -159,7 +159,7 @@ package final class SpaceManager {
     private func admit(_ sizes: [Digest: UInt64], to download: UInt64) async throws -> Bool {
         func lacking() async throws -> UInt64 {
             // In one step, so that no download ends between the measurement and the decision.
-            try await parts.disk.run { [downloads] () throws(SystemError) in
+            try await dependencies.disk.run { [downloads] () throws(SystemError) in
                 downloads.admit(sizes, to: download, on: try FileSystemSpace(at: downloads.directory))
             }
         }
@@ -210,13 +210,13 @@ package final class SpaceManager {
         let expected: UInt64
 
         var excess: UInt64 { marks.excess(free: expected) }
-        var isShort: Bool { free < marks.minimum }
+        var isLow: Bool { free < marks.minimum }
         var isScarce: Bool { expected < marks.minimum }
     }
 
     /// Nil if `quota.minFree` is 0, or the disk cannot be measured.
     private func outlook(adding bytes: UInt64 = 0) async -> Outlook? {
-        let hydration: UInt64 = downloads.noteHydration(unwritten: await parts.pipeline.unwritten())
+        let hydration: UInt64 = downloads.noteHydration(unwritten: await dependencies.fetchQueue.unwritten())
         guard quota.minFreePercent > 0, let space: FileSystemSpace = await space(),
             let marks = SpaceMarks(total: space.total, minFreePercent: quota.minFreePercent, cachedBytes: cachedBytes)
         else { return nil }
@@ -236,8 +236,8 @@ package final class SpaceManager {
     private func evict(_ first: Outlook, adding bytes: UInt64 = 0) async throws {
         pause = (.now + Self.pauseAfterNothing, first.isScarce)
         exchange?.dropUnused(for: first.isScarce ? .zero : Self.leastAge)
-        if first.isScarce { _ = parts.registry.dropTemporaryCopies(onlyOptional: true) }
-        if first.isShort || lastPull + Self.leastAge < .now { _ = await evictor.removeSpareLayers() }
+        if first.isScarce { _ = dependencies.registry.dropTemporaryCopies(onlyOptional: true) }
+        if first.isLow || lastPull + Self.leastAge < .now { _ = await evictor.removeSpareLayers() }
         // Once begun, eviction goes on to the upper mark.
         var left: UInt64 = await outlook(adding: bytes).map { $0.marks.stop - min($0.marks.stop, $0.expected) } ?? 0
         if left > 0 { left -= min(left, await shrinkMirror(left, Self.leastAge)) }
@@ -250,16 +250,16 @@ package final class SpaceManager {
     /// While space is short, lets only those mounted images be completed that fit. A plain pull would have written them
     /// too, and an incomplete image depends on a registry that may delete it.
     func rationSpace() async {
-        guard isSpaceShort else { return tooLarge = [:] }
+        guard isSpaceLow else { return tooLarge = [:] }
         guard let space: FileSystemSpace = await space(),
-            let images = await tolerating("cannot list images", { try await parts.gate.list() }), isSpaceShort
+            let images = await tolerating("cannot list images", { try await dependencies.gate.list() }), isSpaceLow
         else {
             return
         }
         let hydrating: [GateProtocol.ImageInfo] = images.filter { hydrator.jobs[$0.manifest] != nil }
         tooLarge = SpaceRation.tooLarge(hydrating, room: isWriteRefused ? 0 : SpaceRation.room(in: space))
         let fitting: [GateProtocol.ImageInfo] = hydrating.filter { tooLarge[$0.manifest] == nil }
-        parts.pipeline.post(.holdHydration(except: Set(fitting.compactMap { hydrator.jobs[$0.manifest] })))
+        dependencies.fetchQueue.post(.holdHydration(except: Set(fitting.compactMap { hydrator.jobs[$0.manifest] })))
     }
 
     /// Removes pieces and layers that pulls have left. Returns whether there were any.
@@ -273,7 +273,7 @@ package final class SpaceManager {
     }
 
     private func measure() async throws -> FileSystemSpace {
-        try await parts.disk.run { [directory] () throws(SystemError) in
+        try await dependencies.disk.run { [directory] () throws(SystemError) in
             // Only this part of the state is mounted in the agent's pod.
             try FileSystemSpace(at: directory + "/agent")
         }
@@ -286,8 +286,8 @@ package final class SpaceManager {
         if await shrinkMirror(Self.roomStep, .zero) > 0 { isDropped = true }
         do {
             if try await !evictor.collect(.bytes(Self.roomStep), dryRun: false).isEmpty || isDropped { return true }
-            setSpaceShort("a write did not fit, and all cached images are in use or pinned")
-        } catch { setSpaceShort("a write did not fit: \(error)") }
+            setSpaceLow("a write did not fit, and all cached images are in use or pinned")
+        } catch { setSpaceLow("a write did not fit: \(error)") }
         isWriteRefused = true
         pause = (.now + Self.pauseAfterNothing, wasScarce: true)
         await rationSpace()
@@ -334,11 +334,11 @@ package final class SpaceManager {
     /// The bytes to free before `bytes` can be written, and the setting that requires it. Nil if they fit.
     private func shortfall(for bytes: UInt64, besides others: UInt64) async throws -> (bytes: UInt64, setting: String)?
     {
-        downloads.noteHydration(unwritten: await parts.pipeline.unwritten())
+        downloads.noteHydration(unwritten: await dependencies.fetchQueue.unwritten())
         let disk: UInt64 = downloads.shortfall(forPreheating: bytes, others: others, on: try await measure())
         var cache: UInt64 = 0
         if quota.highWaterBytes > 0 {
-            let wanted: UInt64 = (try await parts.gate.counters()[.residentBytes] ?? 0) + bytes + others
+            let wanted: UInt64 = (try await dependencies.gate.counters()[.residentBytes] ?? 0) + bytes + others
             cache = wanted - min(wanted, quota.highWaterBytes)
         }
         if disk == 0, cache == 0 { return nil }
@@ -347,14 +347,14 @@ package final class SpaceManager {
 
     /// Notes the reason why no image could be removed although space is short, or nil when there is enough. Each change
     /// is logged once.
-    private func setSpaceShort(_ reason: String?) {
-        let isShort = reason != nil
-        guard isShort != isSpaceShort else { return }
-        isSpaceShort = isShort
-        parts.metrics.diskShort.set(isShort ? 1 : 0)
-        if !isShort { parts.pipeline.post(.holdHydration(except: nil)) }
-        guard let reason else { return parts.logger.info("there is enough space on the disk again") }
-        parts.logger.error(
+    private func setSpaceLow(_ reason: String?) {
+        let isLow = reason != nil
+        guard isLow != isSpaceLow else { return }
+        isSpaceLow = isLow
+        dependencies.metrics.diskLow.set(isLow ? 1 : 0)
+        if !isLow { dependencies.fetchQueue.post(.holdHydration(except: nil)) }
+        guard let reason else { return dependencies.logger.info("there is enough space on the disk again") }
+        dependencies.logger.error(
             "the disk is full or nearly so, and no image can be removed: cached chunks can be read, and only images that fit are hydrated",
             metadata: [
                 "directory": "\(directory)", "minFree": "\(quota.minFreePercent) %",
@@ -380,7 +380,7 @@ package final class SpaceManager {
 
     /// How long an image waits for a gate that is being replaced, and how often it is tried. A gate that goes away
     /// again and again is broken.
-    private static let gatePatience = Duration.seconds(10)
+    private static let gateTimeout = Duration.seconds(10)
     static let gateTries = 3
 
     /// Has the gate do something. If the disk is full, this removes unused images and tries again. If the gate is
@@ -398,6 +398,6 @@ package final class SpaceManager {
     private func mayRepeat(after error: AgentError) async -> Bool {
         if [ENOSPC, EDQUOT].contains(error.errno) { return await makeRoom() }
         guard error.code == .gateAway else { return false }
-        return await parts.gate.isBack(within: Self.gatePatience)
+        return await dependencies.gate.isBack(within: Self.gateTimeout)
     }
 }

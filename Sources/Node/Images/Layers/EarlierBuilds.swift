@@ -20,7 +20,7 @@ struct EarlierBuilds {
 
     private typealias Candidate = (key: BlobKey, index: ChunkIndex, share: Double)
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let work: WorkQueue
 
@@ -66,14 +66,14 @@ struct EarlierBuilds {
     }
 
     private func candidates(in repository: String, besides own: Set<Digest>) async -> [Candidate] {
-        guard let plans: DeltaPlans = parts.cluster?.deltas else { return [] }
+        guard let plans: DeltaPlans = dependencies.cluster?.deltas else { return [] }
         var images: [(lastUsed: Double, keys: [BlobKey])] = []
         for (digest, state) in table.states where state.repository?.name == repository {
             let keys: [BlobKey] = state.keys.filter { !own.contains($0.blob) }
             guard keys.contains(where: { plans.candidate($0) != nil }) else { continue }
             images.append(
                 (
-                    (await tolerating("cannot read the catalogue") { try await parts.catalogue.image(digest) })?
+                    (await tolerating("cannot read the catalogue") { try await dependencies.catalogue.image(digest) })?
                         .lastUsed ?? 0, keys
                 ))
         }
@@ -87,7 +87,7 @@ struct EarlierBuilds {
     private func headers(of diffID: Digest) async -> [UInt8]? {
         guard
             let file: File = await toleratingAbsence(
-                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(diffID) })
+                "cannot open a layer's tar metadata", { try await dependencies.gate.layerHeaders(diffID) })
         else { return nil }
         return await tolerating("cannot read a layer's tar metadata") {
             try await work.run { try file.contents(limit: Limits.maxBootstrapSize) }

@@ -72,7 +72,7 @@ struct LayerCopies: Sendable {
     private static let layersAtOnce: Int = 5
 
     let keys: LayerKeys
-    private var parts: ImageDependencies { keys.parts }
+    private var dependencies: ImageDependencies { keys.dependencies }
     private var metadata: MetadataSharing { keys.cluster.metadata }
 
     // MARK: - For peers
@@ -94,7 +94,8 @@ struct LayerCopies: Sendable {
     }
 
     func hasAttestation(_ pair: LayerPair) async -> Bool {
-        await parts.disk.run { [content = parts.content] in content.existing(.attestation, pair.id) != nil }
+        await dependencies.disk.run { [content = dependencies.content] in content.existing(.attestation, pair.id) != nil
+        }
     }
 
     /// Stores an attestation for peers. If that fails, they ask other sources.
@@ -102,13 +103,14 @@ struct LayerCopies: Sendable {
     func keep(attestation: [UInt8], headers: [UInt8]? = nil, of pair: LayerPair) async {
         if let headers,
             await tolerating(
-                "cannot store a layer's tar metadata", { try await parts.store(.headers, pair.id, headers) }) == nil
+                "cannot store a layer's tar metadata", { try await dependencies.store(.headers, pair.id, headers) })
+                == nil
         {
             return
         }
         guard
             await tolerating(
-                "cannot store an attestation", { try await parts.store(.attestation, pair.id, attestation) })
+                "cannot store an attestation", { try await dependencies.store(.attestation, pair.id, attestation) })
                 != nil
         else { return }
         for key in await keys.held(pair) { metadata.settle(.signedLayer, of: key.name, isHere: true) }
@@ -131,7 +133,7 @@ struct LayerCopies: Sendable {
     }
 
     private func file(_ kind: LazyIndex.Kind, of pair: LayerPair) async -> File? {
-        let stored: File? = await parts.disk.run { [content = parts.content] in
+        let stored: File? = await dependencies.disk.run { [content = dependencies.content] in
             switch kind {
             case .headers: content.existing(.headers, pair.id)
             case .attestation: content.existing(.attestation, pair.id)
@@ -142,11 +144,11 @@ struct LayerCopies: Sendable {
         switch kind {
         case .headers where stored == nil:
             return await toleratingAbsence("cannot open a layer's tar metadata") {
-                try await parts.gate.layerHeaders(pair.content)
+                try await dependencies.gate.layerHeaders(pair.content)
             }
         case .chunks:
             return await toleratingAbsence("cannot open a chunk index") {
-                try await parts.gate.layerIndex(pair.content)
+                try await dependencies.gate.layerIndex(pair.content)
             }
         default: return stored
         }
@@ -155,18 +157,19 @@ struct LayerCopies: Sendable {
     private func document(of pair: LayerPair) async -> LayerDocument? {
         func contents(_ kind: LazyIndex.Kind) async -> [UInt8]? {
             guard let file = await file(kind, of: pair) else { return nil }
-            return await parts.disk.run {
+            return await dependencies.disk.run {
                 tolerating("cannot read a metadata file") { try file.contents(limit: kind.limit) }
             }
         }
         func describe(_ kind: LazyIndex.Kind, _ mediaType: String) async -> Descriptor? {
             guard let bytes = await contents(kind), !bytes.isEmpty else { return nil }
-            return await parts.disk.run { Descriptor(mediaType, of: bytes) }
+            return await dependencies.disk.run { Descriptor(mediaType, of: bytes) }
         }
         // A stored copy of the headers can outlive the layer.
         guard
             await toleratingAbsence(
-                "cannot open a layer's tar metadata", { try await parts.gate.layerHeaders(pair.content) }) != nil,
+                "cannot open a layer's tar metadata", { try await dependencies.gate.layerHeaders(pair.content) })
+                != nil,
             let headers = await describe(.headers, LazyIndex.headersType)
         else { return nil }
         var document = LayerDocument(
@@ -213,7 +216,7 @@ struct LayerCopies: Sendable {
             if let document = try? OCIJSON.decode(LayerDocument.self, from: bytes) {
                 return PeerCopy(
                     layer: layer, key: key, peer: peer, document: document, cluster: keys.cluster,
-                    metrics: parts.metrics)
+                    metrics: dependencies.metrics)
             }
             metadata.noteWrongMetadata(of: key.name, from: peer)
         }

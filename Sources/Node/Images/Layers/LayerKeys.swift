@@ -39,20 +39,20 @@ struct LayerKeys: Sendable {
     typealias Keys = [LayerPair: LayerKey]
 
     /// Limit of a pull's wait for samples. Layers without a key are shared by their image.
-    private static let patience: Duration = .seconds(3)
+    private static let timeout: Duration = .seconds(3)
     private static let samplesAtOnce: Int = 8
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let cluster: ClusterNode
     let policy: SharingPolicy
     /// By `LayerPair.id`. An entry without a secret names a repository whose key is not known yet.
     let ledger: FileLedger
     /// Jobs for one manifest would repeat each other's requests.
-    private let turns = Turns(each: 1, all: .max)
+    private let semaphore = KeyedSemaphore(each: 1, all: .max)
 
-    init(_ parts: ImageDependencies, _ cluster: ClusterNode, policy: SharingPolicy) {
-        (self.parts, self.cluster, self.policy) = (parts, cluster, policy)
-        ledger = FileLedger(content: parts.content, disk: parts.disk)
+    init(_ dependencies: ImageDependencies, _ cluster: ClusterNode, policy: SharingPolicy) {
+        (self.dependencies, self.cluster, self.policy) = (dependencies, cluster, policy)
+        ledger = FileLedger(content: dependencies.content, disk: dependencies.disk)
     }
 
     func applies(to manifest: ResolvedManifest) -> Bool {
@@ -65,7 +65,7 @@ struct LayerKeys: Sendable {
     /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
     func keys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) async -> Keys {
         guard applies(to: manifest), !layers.isEmpty else { return [:] }
-        let found: Keys? = try? await turns.run(manifest.digest.hex) { await derive(layers, manifest) }
+        let found: Keys? = try? await semaphore.run(manifest.digest.hex) { await derive(layers, manifest) }
         return found ?? [:]
     }
 
@@ -80,7 +80,7 @@ struct LayerKeys: Sendable {
             for layer in manifest.allLayers { keys[layer.pair] = keys[layer.pair] ?? document.key(of: layer) }
         }
         take(
-            await parts.disk.run { [content = parts.content] in
+            await dependencies.disk.run { [content = dependencies.content] in
                 content.contents(.keys, image, limit: KeysDocument.maxBytes)
             })
         if lacking.isEmpty { return keys }
@@ -93,7 +93,7 @@ struct LayerKeys: Sendable {
         var search = MetadataSearch(cluster.metadata, for: .layerKeys, of: image, limit: KeysDocument.maxBytes)
         while !lacking.isEmpty, let (_, bytes) = await search.next() { take(bytes) }
         cluster.metadata.expect([.layerKeys], of: image)
-        let end: ContinuousClock.Instant = .now + Self.patience
+        let end: ContinuousClock.Instant = .now + Self.timeout
         let sampled: [OCIImage.Layer] = lacking
         let new: [LayerKey?] = await sampled.concurrentMap(width: Self.samplesAtOnce) {
             await sample($0, manifest, until: end)
@@ -103,7 +103,7 @@ struct LayerKeys: Sendable {
         // Without the file, peers take their own samples.
         if !keys.isEmpty {
             await tolerating("cannot store layer keys") {
-                try await parts.store(.keys, image, try OCIJSON.encode(document))
+                try await dependencies.store(.keys, image, try OCIJSON.encode(document))
             }
         }
         cluster.metadata.settle(.layerKeys, of: image, isHere: !keys.isEmpty)
@@ -116,15 +116,16 @@ struct LayerKeys: Sendable {
         let (origin, range) = (manifest.request.reference, LayerKey.sampleRange(ofSize: layer.descriptor.size))
         guard .now < end, !range.isEmpty else { return nil }
         do {
-            let bytes: [UInt8] = try await withTimeout(end - .now) { [registry = parts.registry(for: manifest)] in
+            let bytes: [UInt8] = try await withTimeout(end - .now) {
+                [registry = dependencies.registry(for: manifest)] in
                 try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
                     try await registry.blob(layer.descriptor, range: range, of: origin, bypassingCaches: false)
                 }
             }
-            parts.metrics.imageParts["registry"].increment(by: UInt64(bytes.count))
+            dependencies.metrics.imageParts["registry"].increment(by: UInt64(bytes.count))
             return LayerKey(host: origin.registry, layer, sample: bytes)
         } catch {
-            parts.logger.info(
+            dependencies.logger.info(
                 "a layer is shared only with nodes that pull the same image, since its key could not be derived",
                 metadata: ["image": "\(origin)", "layer": "\(layer.diffID)", "error": "\(error)"])
             return nil

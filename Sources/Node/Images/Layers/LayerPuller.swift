@@ -38,7 +38,7 @@ package struct LayerPuller: Sendable {
     private static let layersAtOnce: Int = min(8, max(3, Processors.usable / 2))
     private static let preheatedLayersAtOnce: Int = 3
     /// How long a layer waits for its last repository to recover. It is short, since containerd may have other mirrors.
-    private static let patience: Duration = .seconds(15)
+    private static let timeout: Duration = .seconds(15)
     /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
     private static let silenceLimit: Duration = .seconds(15)
 
@@ -63,15 +63,15 @@ package struct LayerPuller: Sendable {
 
     package init(
         registry: RegistryClient, gate: GateClient, layers: KnownLayers, work: WorkQueue, metrics: AgentMetrics,
-        pipeline: FetchPipeline? = nil, logger: Logger? = nil
+        fetchQueue: FetchEventQueue? = nil, logger: Logger? = nil
     ) {
         let meter = DownloadMeter(
-            admit: { try await pipeline?.pay(Int($0), isRegistry: $1 != nil) },
+            admit: { try await fetchQueue?.pay(Int($0), isRegistry: $1 != nil) },
             record: { metrics.noteRange($1.map { "registry/\($0)" } ?? "peer", chunks: 0, bytes: $0, elapsed: $2) })
         var fetcher = LayerFetcher(registry, meter: meter)
         fetcher.silence = SilenceWatch(limit: Self.silenceLimit)
         self.fetcher = fetcher
-        engine = DownloadEngine { await pipeline?.hasWaitingReaders() ?? false }
+        engine = DownloadEngine { await fetchQueue?.hasWaitingReaders() ?? false }
         stalls = StalledDownloads(logger: logger)
         self.gate = gate
         self.layers = layers
@@ -206,7 +206,7 @@ package struct LayerPuller: Sendable {
                     shared?.tables[layer.descriptor.digest] ?? tables[number] ?? PieceTable(layer.descriptor)
                 tables[number] = table
                 var download = PieceDownload(table: table, store: shared, source: origins[number])
-                download.source.patience = number == origins.count - 1 ? Self.patience : .zero
+                download.source.timeout = number == origins.count - 1 ? Self.timeout : .zero
                 do {
                     if try await fetch(layer, download, progress) {
                         await routes.onWritten(layer, download.source.origin, plan)
@@ -216,7 +216,7 @@ package struct LayerPuller: Sendable {
                     switch plan.step(after: Self.failure(error, hasPiecesFromPeers: table.isFromPeers)) {
                     case .nextRoute: first = first ?? error
                     case .restart: break
-                    case .refetch: if await !download.doubt() { throw Self.described(error, of: layer) }
+                    case .refetch: if await !download.noteDigestMismatch() { throw Self.described(error, of: layer) }
                     case .fail: throw Self.described(error, of: layer)
                     case .exhausted: throw first ?? error
                     }

@@ -40,7 +40,7 @@ package final class FileDeliveries: Sendable {
     private let downloads: DownloadBoard
     private let files: FilePuller
     private let work: WorkQueue
-    private let receipts = ReceiptBook()
+    private let receipts = ReceiptTable()
     /// Chunks in memory of the files that are passed through.
     private let passing = SharedAllowance(128)
     /// A download outlives a client's timeout, so that its next attempt finds more.
@@ -61,7 +61,7 @@ package final class FileDeliveries: Sendable {
             origins: [ImageOrigin(reference: reference, provenAt: WallClock.seconds)],
             named: found.descriptor.digest)
         var manifest: ResolvedManifest = try await ManifestLoader(
-            parts: opener.parts, exchange: nil, requester: relay.requester
+            dependencies: opener.dependencies, exchange: nil, requester: relay.requester
         )
         .load(raw)
         manifest.request.isStreamed = true
@@ -76,9 +76,9 @@ package final class FileDeliveries: Sendable {
     ///   - client: tells clients apart as far as that is possible.
     ///   - isResumed: whether the client may keep earlier bytes, which must then be right too.
     package func begin(_ model: Model, range: Range<UInt64>, client: String, isResumed: Bool) -> FileDelivery {
-        let holder = ReceiptBook.Holder(client: client, layer: model.content.layerID)
+        let holder = ReceiptTable.Holder(client: client, layer: model.content.layerID)
         let reader = FileReader(
-            model.content, range: range, holder: holder, book: receipts,
+            model.content, range: range, holder: holder, receiptTable: receipts,
             isResumed: isResumed, work: work
         ) { [files] in files.draft(of: holder.layer, from: model.reference.name) }
         let task: Task<Void, Never> = Task { [self] in
@@ -106,19 +106,19 @@ package final class FileDeliveries: Sendable {
             } catch {
                 if !Task.isCancelled { fail(key, error) }
                 if Self.isLackOfSpace(error) {
-                    opener.parts.logger.info(
+                    opener.dependencies.logger.info(
                         "a file is passed through without being stored",
                         metadata: ["file": "\(model.reference)", "reason": "\(error)"])
                 }
                 throw error
             }
         }
-        guard let handle: UInt32 = info.blobs.first?.handle, let connection = opener.parts.gate.current,
+        guard let handle: UInt32 = info.blobs.first?.handle, let connection = opener.dependencies.gate.current,
             let blobKey: BlobKey = await opener.table.states[key.image]?.keys.first
         else { throw AgentError(.gateAway, "chunkgate has restarted: try again") }
         let blob = StoredFile.Blob(handle: handle, connection: connection, key: blobKey)
         return try await StoredFile(
-            model.content, blob, for: range, opener.parts, work: work, relay: model.relay, grant: model.grant)
+            model.content, blob, for: range, opener.dependencies, work: work, relay: model.relay, grant: model.grant)
     }
 
     private static func isLackOfSpace(_ error: any Error) -> Bool {

@@ -26,13 +26,13 @@ struct ModelPuller {
     /// Files whose keys are derived at once, with four small requests each.
     private static let proofsAtOnce: Int = 8
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let recorder: ImageRecorder
     let images: ImagePuller
     let files: FilePuller
     /// One pull per repository looks for indexes at a time. A second would find files that are not in the ledger yet.
-    let lookups: Turns = Turns(each: 1, all: .max)
+    let lookups: KeyedSemaphore = KeyedSemaphore(each: 1, all: .max)
 
     /// The manifest with all its layers and file keys.
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
@@ -50,7 +50,9 @@ struct ModelPuller {
 
     /// Adds the file keys to a model that is on the node. If they cannot be derived, the manifest's key stands in.
     func withKeys(_ manifest: ResolvedManifest) async -> ResolvedManifest {
-        guard parts.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else { return manifest }
+        guard dependencies.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else {
+            return manifest
+        }
         var keyed: ResolvedManifest = manifest
         do {
             // The origin is asked only if the ledger lacks a key. A cached model must not wait for its retries.
@@ -59,7 +61,7 @@ struct ModelPuller {
             }
             keyed.fileKeys = Self.keys(all)
         } catch {
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "the files of a model are not shared with peers, because access to them could not be shown",
                 metadata: ["manifest": "\(manifest.digest)", "error": "\(error)"])
             for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.diffID] = key }
@@ -98,7 +100,7 @@ struct ModelPuller {
             defer { downloads.end(download) }
             let written: UInt64 = fileBytes - min(fileBytes, files.unwritten(needed))
             let source: PieceSource = images.puller.source(
-                origin, for: requested, peers: sharing == nil ? nil : parts.cluster)
+                origin, for: requested, peers: sharing == nil ? nil : dependencies.cluster)
             await images.space.prepare(isPreheat: requested.request.isPreheat)
             try await images.space.inGate {
                 try await files.pull(needed, from: source) {
@@ -106,8 +108,8 @@ struct ModelPuller {
                     progress(archiveBytes + $0, archiveBytes + fileBytes)
                 }
             }
-            parts.metrics.layers["pulled"].increment(by: UInt64(needed.count))
-            parts.logger.info(
+            dependencies.metrics.layers["pulled"].increment(by: UInt64(needed.count))
+            dependencies.logger.info(
                 "files pulled",
                 metadata: ["manifest": "\(manifest.digest)", "files": "\(needed.count)", "bytes": "\(fileBytes)"])
             manifest = await images.loader.located(manifest)
@@ -126,12 +128,13 @@ struct ModelPuller {
         var seen: Set<FileContent> = []
         let distinct: [FileList.File] = manifest.image.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
         if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
-        return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, parts] file in
+        return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, dependencies] file in
             let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
             if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
                 return FilePuller.Job(file, access)
             }
-            return FilePuller.Job(file, try await FileAccess.prove(file, at: origin, parts.registry(for: manifest)))
+            return FilePuller.Job(
+                file, try await FileAccess.prove(file, at: origin, dependencies.registry(for: manifest)))
         }
     }
 
@@ -148,7 +151,7 @@ struct ModelPuller {
             // A stored file also looks missing when the gate is too busy to answer.
             var absent: Set<Digest> = []
             for layer in before.missingLayers {
-                do throws(AgentError) { _ = try await images.parts.gate.layerIndex(layer.diffID) } catch {
+                do throws(AgentError) { _ = try await images.dependencies.gate.layerIndex(layer.diffID) } catch {
                     if error.refusal == .notFound { absent.insert(layer.diffID) }
                 }
             }

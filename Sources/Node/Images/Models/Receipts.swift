@@ -12,7 +12,7 @@ struct Receipt: Hashable, Sendable {
 
 /// The unchecked receipts of each client, which its resumed download inherits. Wrong ones stay until they expire.
 /// Thread-safe.
-final class ReceiptBook: Sendable {
+final class ReceiptTable: Sendable {
     struct Holder: Hashable, Sendable {
         let client: String
         let layer: Digest

@@ -11,7 +11,7 @@ import RegistryClient
 /// A model's file in the gate, read one verified chunk at a time. Absent chunks are fetched, and damaged ones are
 /// repaired. Thread-safe.
 final class StoredFile: Sendable {
-    /// The file's blob in the gate and in the pipeline.
+    /// The file's blob in the gate and in the fetch engine.
     struct Blob: Sendable {
         let handle: UInt32
         let connection: GateConnection
@@ -20,8 +20,8 @@ final class StoredFile: Sendable {
 
     /// Chunks that are checked and fetched together. The gate drops the machine's page cache for each damaged group.
     private static let groupSize: Int = 32
-    /// How long the pipeline gets for a chunk.
-    private static let patience: Duration = .seconds(20)
+    /// How long the fetch engine gets for a chunk.
+    private static let timeout: Duration = .seconds(20)
     private static let pollInterval: Duration = .milliseconds(200)
 
     let index: ChunkIndex
@@ -29,7 +29,7 @@ final class StoredFile: Sendable {
     private let blob: Blob
     /// No chunks are fetched ahead outside these.
     private let wanted: Range<Int>
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let work: WorkQueue
     private let digest: Digest
     private let relay: HubRelay
@@ -37,10 +37,11 @@ final class StoredFile: Sendable {
     private let groups: SingleFlight<Range<Int>, Void> = SingleFlight(idleTimeout: .seconds(10))
 
     init(
-        _ content: FileContent, _ blob: Blob, for range: Range<UInt64>, _ parts: ImageDependencies, work: WorkQueue,
+        _ content: FileContent, _ blob: Blob, for range: Range<UInt64>, _ dependencies: ImageDependencies,
+        work: WorkQueue,
         relay: HubRelay, grant: HubGrant
     ) async throws {
-        let encoded: File? = try await parts.gate.layerIndex(content.layerID)
+        let encoded: File? = try await dependencies.gate.layerIndex(content.layerID)
         let decoded: ChunkIndex? = try await work.run {
             try encoded.map { try ChunkIndex(caibx: $0.contents(limit: Limits.maxChunkIndexSize)) }
         }
@@ -48,10 +49,10 @@ final class StoredFile: Sendable {
             throw AgentError(.image, "the node's index of file \(content.digest) is damaged")
         }
         index = decoded
-        file = try await parts.gate.blobFile(blob.handle, on: blob.connection)
+        file = try await dependencies.gate.blobFile(blob.handle, on: blob.connection)
         wanted = decoded.chunks(covering: range)
         self.blob = blob
-        self.parts = parts
+        self.dependencies = dependencies
         self.work = work
         (digest, self.relay, self.grant) = (content.digest, relay, grant)
     }
@@ -64,7 +65,7 @@ final class StoredFile: Sendable {
         let flight: SingleFlight<Range<Int>, Void>.Flight = groups.begin(group) { [self] in
             await relay.lendingToken(for: digest) { await restore(group) }
         }.flight
-        let end: ContinuousClock.Instant = .now + Self.patience
+        let end: ContinuousClock.Instant = .now + Self.timeout
         var isOver: Bool = false
         while !isOver, .now < end {
             isOver = try await flight.wait(atMost: Self.pollInterval) != nil
@@ -101,20 +102,20 @@ final class StoredFile: Sendable {
         bytes.count == entry.size && bytes.withUnsafeBytes { entry.hash($0) } == entry.digest
     }
 
-    /// Has the gate discard the damaged chunks among these, and the pipeline fetch all that are absent.
+    /// Has the gate discard the damaged chunks among these, and the fetch engine fetch all that are absent.
     private func restore(_ chunks: Range<Int>) async {
         // Another gate has other handles.
-        guard parts.gate.current?.number == blob.connection.number else { return }
+        guard dependencies.gate.current?.number == blob.connection.number else { return }
         let found = await tolerating("cannot verify a stored file") {
-            try await parts.gate.verify(blob.handle, first: chunks.lowerBound, count: chunks.count)
+            try await dependencies.gate.verify(blob.handle, first: chunks.lowerBound, count: chunks.count)
         }
         guard let found else { return }
         if !found.bad.isEmpty {
-            parts.logger.error(
+            dependencies.logger.error(
                 "the disk returned corrupt data: damaged chunks are fetched again",
                 metadata: ["blob": "\(blob.key.blob)", "chunks": "\(found.bad)"])
-            _ = await parts.pipeline.repair(blob.key, found.bad)
+            _ = await dependencies.fetchQueue.repair(blob.key, found.bad)
         }
-        if found.absent > 0 { _ = await parts.pipeline.replay([FetchPipeline.Portion(blob.key, chunks)]) }
+        if found.absent > 0 { _ = await dependencies.fetchQueue.replay([FetchEventQueue.Portion(blob.key, chunks)]) }
     }
 }

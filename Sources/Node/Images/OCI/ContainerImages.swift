@@ -18,7 +18,7 @@ package struct LeftToContainerd: Error {
 /// Pulls and mounts OCI images for containers, as `PullPlan` decides.
 @ImageActor
 package final class ContainerImages {
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let puller: ImagePuller
     private let opener: ImageOpener
     var settings: AgentSettings.Snapshotter
@@ -29,7 +29,7 @@ package final class ContainerImages {
     private static let lowerLayersInterval: Duration = .seconds(1)
 
     nonisolated init(_ puller: ImagePuller, _ opener: ImageOpener, _ settings: AgentSettings.Snapshotter) {
-        (parts, self.puller, self.opener) = (opener.parts, puller, opener)
+        (dependencies, self.puller, self.opener) = (opener.dependencies, puller, opener)
         self.settings = settings
     }
 
@@ -37,7 +37,7 @@ package final class ContainerImages {
     package func pullFacts(_ reference: Reference) async -> PullPlan.Facts {
         var facts: PullPlan.Facts = PullPlan.Facts()
         facts.isExcluded = settings.unpackedImages.contains { $0.matches(reference.name) }
-        do { facts.trustsIndexer = try await parts.gate.counters()[.indexerAuthorities] ?? 0 > 0 } catch {
+        do { facts.trustsIndexer = try await dependencies.gate.counters()[.indexerAuthorities] ?? 0 > 0 } catch {
             facts.obstacle = "\(error)"
         }
         return facts
@@ -45,10 +45,10 @@ package final class ContainerImages {
 
     package nonisolated func log(_ plan: PullPlan, _ name: String, _ manifest: Digest) {
         if plan.method == .containerd {
-            parts.reports.note(
+            dependencies.reports.note(
                 ExplainedPull(layer: nil, method: "containerd", whyNotLazy: plan.reason), of: manifest, name: name)
         }
-        parts.logger.info(
+        dependencies.logger.info(
             "pull planned",
             metadata: [
                 "reference": "\(name)", "manifest": "\(manifest)", "method": "\(plan.method)",
@@ -66,7 +66,7 @@ package final class ContainerImages {
     /// Loads the rest of the image's description, once it is decided that chunkd takes the image.
     package func manifest(_ document: RawManifest, by reference: Reference) async throws -> ResolvedManifest {
         let manifest: ResolvedManifest = try await puller.loader.load(document)
-        opener.hydrator.noteAskedForContainers(document.digest)
+        opener.hydrator.noteRequestedForContainers(document.digest)
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }
 
@@ -151,8 +151,8 @@ package final class ContainerImages {
 
     /// Removes the documents of an image that containerd unpacks.
     private func forgetDocuments(of manifest: Digest) async {
-        await opener.table.readListings(parts)
-        let listing: ManifestListing? = await parts.disk.run { [content = parts.content] in
+        await opener.table.readListings(dependencies)
+        let listing: ManifestListing? = await dependencies.disk.run { [content = dependencies.content] in
             content.listing(of: manifest)
         }
         // Another request may be fetching the image.
@@ -163,7 +163,9 @@ package final class ContainerImages {
         let configs: [ManifestListing.Item] = (listing?.files ?? []).filter { item in
             if case .config = item { !opener.table.states.has(.listed(item)) } else { false }
         }
-        await parts.disk.run { [content = parts.content] in content.removeFiles(of: manifest, unshared: configs) }
+        await dependencies.disk.run { [content = dependencies.content] in
+            content.removeFiles(of: manifest, unshared: configs)
+        }
     }
 }
 

@@ -15,7 +15,7 @@ import Telemetry
 /// Gives the gate the layers of an OCI image that it does not have.
 @ImageActor
 struct ImagePuller {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let loader: ManifestLoader
     let indexes: LazyIndexLoader
     let puller: LayerPuller
@@ -28,7 +28,7 @@ struct ImagePuller {
     let table: ImageTable
     let earlier: EarlierBuilds
     /// After an upgrade, the keys of all stored layers are derived.
-    let backgroundTurns = Turns(each: 2, all: 2)
+    let backgroundSemaphore = KeyedSemaphore(each: 2, all: 2)
 
     /// The manifest with all its layers. Those with a trusted lazy index are fetched when they are read, all others now.
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
@@ -42,7 +42,7 @@ struct ImagePuller {
     /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
     /// prefetch ends this node's own lead.
     private func afterLeader(_ indexed: ResolvedManifest) async throws -> ResolvedManifest {
-        guard indexed.request.priority.isBackground, let cluster = parts.cluster, !cluster.isAlone,
+        guard indexed.request.priority.isBackground, let cluster = dependencies.cluster, !cluster.isAlone,
             !cluster.hasOlderMembers
         else { return indexed }
         var manifest: ResolvedManifest = indexed
@@ -83,7 +83,7 @@ struct ImagePuller {
             of: missing, isShared: exchange != nil, isPreheat: manifest.request.isPreheat)
         defer { space.downloads.end(download) }
         let origins: [PieceSource] = manifest.origins.map {
-            puller.source($0.reference, for: manifest, peers: parts.cluster)
+            puller.source($0.reference, for: manifest, peers: dependencies.cluster)
         }
         let (pulls, pieces, unshared) = await share(manifest, missing)
         defer { for pull in pulls { pull.end() } }
@@ -119,8 +119,8 @@ struct ImagePuller {
         guard pulled.missingDiffIDs.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }
-        parts.metrics.layers["pulled"].increment(by: UInt64(missing.count))
-        parts.logger.info(
+        dependencies.metrics.layers["pulled"].increment(by: UInt64(missing.count))
+        dependencies.logger.info(
             "layers pulled",
             metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
         // A model is offered once it is open, since its files are uploaded from the gate.
@@ -135,10 +135,10 @@ struct ImagePuller {
     /// Shares the layers of an open image whose keys were not known, and has those indexed that have no attestation.
     func shareLayers(of manifest: ResolvedManifest) async {
         guard let copies = peers.copies, copies.keys.applies(to: manifest) else { return }
-        _ = try? await backgroundTurns.run("") { @Sendable in
+        _ = try? await backgroundSemaphore.run("") { @Sendable in
             guard await table.states[manifest.digest] != nil else { return }
             guard await copies.keys.complete(manifest, unclaimed: await unclaimed(in: manifest)) else { return }
-            parts.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)
+            dependencies.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)
             // An earlier release kept attestations only with the image.
             for layer in await indexes.sources.exchange?.storedIndex(of: manifest.digest)?.layers ?? [] {
                 if await !copies.hasAttestation(layer.pair) {
@@ -164,13 +164,13 @@ struct ImagePuller {
         _ layer: OCIImage.Layer, of manifest: ResolvedManifest, _ plan: LayerPlan, unshared: UnsharedReason?
     ) {
         let reason: FullPullReason = manifest.fullReasons[layer.diffID] ?? .noIndex
-        parts.metrics.fullLayers[reason.rawValue].increment()
-        if let unshared { parts.metrics.unsharedLayers[unshared.rawValue].increment() }
+        dependencies.metrics.fullLayers[reason.rawValue].increment()
+        if let unshared { dependencies.metrics.unsharedLayers[unshared.rawValue].increment() }
         var pull = ExplainedPull(
             layer: layer.diffID, method: plan.isRebuilding ? "peers" : "download", whyNotLazy: reason.rawValue,
             whyNotShared: unshared?.rawValue)
         pull.routes = plan.explained(repositories: manifest.origins.map(\.reference.name))
-        parts.reports.note(pull, of: manifest.digest)
+        dependencies.reports.note(pull, of: manifest.digest)
     }
 
     /// Finds peers that pull the same layers. Returns the pulls to end, the one for each layer that has any, and why
@@ -178,7 +178,7 @@ struct ImagePuller {
     private func share(
         _ manifest: ResolvedManifest, _ missing: [OCIImage.Layer]
     ) async -> (pulls: [LayerSpool], pieces: [Digest: LayerSpool], UnsharedReason?) {
-        guard let exchange, let cluster = parts.cluster else { return ([], [:], .noPeers) }
+        guard let exchange, let cluster = dependencies.cluster else { return ([], [:], .noPeers) }
         guard let sharing = await peers.sharing(of: manifest) else { return ([], [:], .policy) }
         // Older members find pieces only by image, and all nodes must divide the same ones.
         let keys: LayerKeys.Keys = cluster.hasOlderMembers ? [:] : manifest.layerKeys

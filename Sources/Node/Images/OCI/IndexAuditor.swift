@@ -25,7 +25,7 @@ package final class IndexAuditor: Sendable {
     private let files: FilePuller
     private let audits: SingleFlight<Digest, Void> = SingleFlight()
     /// One download at a time, since each takes the file's size on disk.
-    private let turns: Turns = Turns(each: 1, all: 1)
+    private let semaphore: KeyedSemaphore = KeyedSemaphore(each: 1, all: 1)
     private let pausedUntil: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
 
     init(_ node: ImageDependencies, _ files: FilePuller) { (self.node, self.files) = (node, files) }
@@ -52,7 +52,7 @@ package final class IndexAuditor: Sendable {
         do {
             guard try await isStillWrong(request) else { return Self.pause.short }
             node.logger.warning("a file does not match its chunk index, and is downloaded in full", metadata: metadata)
-            if try await turns.run("", { try await files.downloadAgain(file, from: request.reference) }) != nil {
+            if try await semaphore.run("", { try await files.downloadAgain(file, from: request.reference) }) != nil {
                 node.logger.error("the origin's copy of a file does not match its digest", metadata: metadata)
             }
             return Self.pause.long

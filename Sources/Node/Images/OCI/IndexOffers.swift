@@ -61,7 +61,7 @@ package final class IndexOffers: Sendable {
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// An upgraded node offers all its layers, a few at a time.
-    private let layerTurns = Turns(each: 4, all: 4)
+    private let layerSemaphore = KeyedSemaphore(each: 4, all: 4)
     private let isStopped: Mutex<Bool> = Mutex(false)
 
     package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, node: ImageDependencies) {
@@ -83,7 +83,7 @@ package final class IndexOffers: Sendable {
             let source: PieceSource = puller.source(manifest.request.reference, for: manifest, peers: nil)
             layerOffers.begin(key.name) { [image = manifest.digest] in
                 try? await self.offers.running[image]?.wait()
-                try await self.layerTurns.run("") { await self.run(layer, key, source, copies) }
+                try await self.layerSemaphore.run("") { await self.run(layer, key, source, copies) }
             }
         }
     }

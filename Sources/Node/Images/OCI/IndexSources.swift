@@ -47,7 +47,7 @@ package struct IndexSources: Sendable {
     private static let indexTimeout: Duration = .seconds(10)
     private static let slowestRate: Double = 100_000
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
     private let indexer: IndexerClient?
     /// The repository where lazy indexes are looked for first.
@@ -59,14 +59,15 @@ package struct IndexSources: Sendable {
     let lookups: LookupMemory = LookupMemory()
 
     package init(
-        _ parts: ImageDependencies, indexer: IndexerClient? = nil, indexRepository: Reference? = nil,
+        _ dependencies: ImageDependencies, indexer: IndexerClient? = nil, indexRepository: Reference? = nil,
         onMissingIndex: @escaping @Sendable (Reference) -> Void
     ) {
-        (self.parts, self.indexer, self.indexRepository, self.onMissingIndex) = (
-            parts, indexer, indexRepository, onMissingIndex
+        (self.dependencies, self.indexer, self.indexRepository, self.onMissingIndex) = (
+            dependencies, indexer, indexRepository, onMissingIndex
         )
-        exchange = parts.cluster.map {
-            MetadataExchange(cluster: $0, content: parts.content, disk: parts.disk, gate: parts.gate)
+        exchange = dependencies.cluster.map {
+            MetadataExchange(
+                cluster: $0, content: dependencies.content, disk: dependencies.disk, gate: dependencies.gate)
         }
     }
 
@@ -91,13 +92,14 @@ package struct IndexSources: Sendable {
         for repository in first + origins {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
-                parts.registry(for: manifest), for: published, in: repository, trust: lookups.trust,
+                dependencies.registry(for: manifest), for: published, in: repository, trust: lookups.trust,
                 listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
             var isDone: Bool = false
             while !isDone, let index = await search.next() {
                 let start: ContinuousClock.Instant = .now
                 let isAwaited: Bool = isPull && manifest.request.inheritedLayers != nil
-                isDone = await use(source(index, in: reference, parts.registry(for: manifest), isAwaited: isAwaited))
+                isDone = await use(
+                    source(index, in: reference, dependencies.registry(for: manifest), isAwaited: isAwaited))
                 // The repository's other indexes would be as slow.
                 if isAwaited, .now - start >= Self.indexTimeout { break }
             }
@@ -124,7 +126,7 @@ package struct IndexSources: Sendable {
         _ failures: inout Failures
     ) {
         guard error.code != .cancelled else { return }
-        parts.logger.warning(
+        dependencies.logger.warning(
             error.isRefusal ? "the lookup of a lazy index was refused" : "the lookup of a lazy index failed",
             metadata: [
                 "image": "\(manifest.reference)", "repository": "\(repository.reference.name)",
@@ -160,7 +162,7 @@ package struct IndexSources: Sendable {
                             }
                         }
                     } else { try await reader.read(part, limit: kind.limit) }
-                parts.metrics.imageParts["registry"].increment(by: part.size)
+                dependencies.metrics.imageParts["registry"].increment(by: part.size)
                 return bytes
             }
         }
@@ -199,12 +201,12 @@ package struct IndexSources: Sendable {
                         if kind == .attestation, let attestation = layer.attestation { Array(attestation.utf8) } else {
                             try await indexer.part(part, of: diffID, in: layer.id, limit: kind.limit)
                         }
-                    parts.metrics.imageParts["indexer"].increment(by: part.size)
+                    dependencies.metrics.imageParts["indexer"].increment(by: part.size)
                     return bytes
                 }
             }
         } catch {
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "the indexer is unavailable", metadata: ["image": "\(manifest.reference)", "error": "\(error)"])
             (failures.isRefused, failures.isIndexerDown) = (true, true)
             return nil
@@ -244,7 +246,7 @@ package struct IndexSources: Sendable {
     /// proves nothing, since indexes are made after the first pull.
     func visitPeers(of manifest: ResolvedManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool
     {
-        guard let cluster = parts.cluster else { return false }
+        guard let cluster = dependencies.cluster else { return false }
         await cluster.metadata.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
             cluster.metadata, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
@@ -275,7 +277,7 @@ package struct IndexSources: Sendable {
         }
         return try await cluster.metadata.indexPart(
             kind, part, number: IndexDocument.number(of: kind, at: position), of: layer, under: image, from: peer,
-            parts.metrics, inline: document.layers[position].attestation)
+            dependencies.metrics, inline: document.layers[position].attestation)
     }
 
     /// The config of an image from peers, verified.

@@ -106,7 +106,7 @@ struct LazyIndexLoader: Sendable {
         guard let copies, let keys = progress.keys else { return }
         // Peers find the chunks of a public image without keys, so its start does not wait for them.
         if progress.manifest.missingLayers.isEmpty,
-            await ImagePeers(parts: node, policy: copies.keys.policy).sharing(of: progress.manifest)?.key == nil
+            await ImagePeers(dependencies: node, policy: copies.keys.policy).sharing(of: progress.manifest)?.key == nil
         {
             return
         }

@@ -11,7 +11,7 @@ import RegistryClient
 struct OCIImageKind: ImageKind {
     let manifest: ResolvedManifest
     let config: [UInt8]
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let puller: ImagePuller
     let models: ModelPuller
     let access: LayerAccess
@@ -46,7 +46,9 @@ struct OCIImageKind: ImageKind {
         Task { await puller.shareLayers(of: manifest) }
         guard manifest.isModel, !manifest.request.isStreamed else { return }
         Task { await puller.offerToIndexer(manifest) }
-        Task { await parts.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes) }
+        Task {
+            await dependencies.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes)
+        }
     }
 
     /// Read-ahead stops at the end of a file.
@@ -59,7 +61,7 @@ struct OCIImageKind: ImageKind {
                         "cannot read a layer's tar metadata",
                         { try await puller.indexes.layers.data(of: layer.diffID) })
                 else { return }
-                parts.pipeline.post(
+                dependencies.fetchQueue.post(
                     .files(BlobKey(blob: layer.diffID, index: index.digest), data.files(in: index.index)))
             }
         }

@@ -16,23 +16,25 @@ protocol ImageKind: Sendable {
     func blobs(isNew: Bool) async throws -> [BlobParts]
     /// Offers peers the parts that are read from the gate, which must have the image.
     func offerToPeers()
-    /// Tells the pipeline where read-ahead has to stop.
+    /// Tells the fetch engine where read-ahead has to stop.
     func guideReadAhead()
 }
 
 /// Chooses the `ImageKind` for a manifest.
 struct ImageKinds: Sendable {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let puller: ImagePuller
     let models: ModelPuller
     let access: LayerAccess
 
     func of(_ manifest: ResolvedManifest) -> any ImageKind {
         switch manifest.content {
-        case .chunkd(let image): NativeImageKind(manifest: manifest, image: image, parts: parts, access: access)
+        case .chunkd(let image):
+            NativeImageKind(manifest: manifest, image: image, dependencies: dependencies, access: access)
         case .oci(_, let config):
             OCIImageKind(
-                manifest: manifest, config: config, parts: parts, puller: puller, models: models, access: access)
+                manifest: manifest, config: config, dependencies: dependencies, puller: puller, models: models,
+                access: access)
         }
     }
 }

@@ -11,10 +11,10 @@ import LinuxSystem
 import OCISpec
 import Telemetry
 
-/// Has the gate open an image of any kind, and tells the pipeline, the catalogue and peers about it.
+/// Has the gate open an image of any kind, and tells the fetch engine, the catalogue and peers about it.
 @ImageActor
 package struct ImageOpener {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let locks: ImageLocks
     let kinds: ImageKinds
@@ -28,7 +28,8 @@ package struct ImageOpener {
     let pulls: PullSources
 
     var access: ImageAccess {
-        ImageAccess(table: table, kinds: kinds, grant: LayerGrant(parts: parts, table: table, pulls: pulls))
+        ImageAccess(
+            table: table, kinds: kinds, grant: LayerGrant(dependencies: dependencies, table: table, pulls: pulls))
     }
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
@@ -36,7 +37,7 @@ package struct ImageOpener {
         _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
     ) async throws -> GateProtocol.ImageInfo {
         let admission: ImageAccess.Admission = try await access.admit(
-            manifest, isForContainers: name != nil && hydrator.askedForContainers.contains(manifest.digest))
+            manifest, isForContainers: name != nil && hydrator.requestedForContainers.contains(manifest.digest))
         return try await space.keepingLayers(of: manifest) {
             // A model can take an hour, and a request that waited for its lock would show no progress.
             let manifest: ResolvedManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
@@ -68,7 +69,7 @@ package struct ImageOpener {
     @discardableResult
     package func reopen(_ stored: ResolvedManifest) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
         let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
-            guard let opened = try await parts.gate.find(stored.digest) else {
+            guard let opened = try await dependencies.gate.find(stored.digest) else {
                 if table.states[stored.digest]?.info.isPartial == false { return nil }
                 throw AgentError(.notFound, "image \(stored.digest) was removed")
             }
@@ -111,7 +112,7 @@ package struct ImageOpener {
         describe(blobs, isMounted: true)
         noteOrigin(of: manifest)
         pulls.update()
-        parts.pipeline.post(.shared(manifest.keys))
+        dependencies.fetchQueue.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
         recorder.addLocations(blobs)
         space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
@@ -121,7 +122,7 @@ package struct ImageOpener {
     func noteOrigin(of manifest: ResolvedManifest) {
         guard var state: ImageTable.State = table.states[manifest.digest] else { return }
         (state.repository, state.isPublic) = (
-            manifest.reference, parts.cluster?.images.isPublic(manifest.digest) == true
+            manifest.reference, dependencies.cluster?.images.isPublic(manifest.digest) == true
         )
         state.leansOnPeers = manifest.devices.contains { !$0.layer.mayBeLazy }
         table.states[manifest.digest] = state
@@ -188,13 +189,13 @@ package struct ImageOpener {
             noteOrigin(of: manifest)
             pulls.update()
             hydrator.start(manifest.digest)
-            if hydrator.askedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
+            if hydrator.requestedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
             recorder.addLocations(blobs)
             space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
             kind.guideReadAhead()
             if let lookup {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
-                replayer.replay(lookup, manifest, blobs, isComplete: isComplete, isSpaceShort: space.isSpaceShort)
+                replayer.replay(lookup, manifest, blobs, isComplete: isComplete, isSpaceLow: space.isSpaceLow)
             }
             return opened.info
         } catch {
@@ -207,9 +208,9 @@ package struct ImageOpener {
     /// Goes back to the layers that containers have of an image, after a request for others has failed.
     private func restore(after failed: ResolvedManifest) async {
         guard let keys: [BlobKey] = table.states[failed.digest]?.keys, keys != failed.keys else { return }
-        parts.pipeline.post(.removed(failed.digest, failed.keys.filter { !keys.contains($0) }))
+        dependencies.fetchQueue.post(.removed(failed.digest, failed.keys.filter { !keys.contains($0) }))
         await toleratingAbsence("cannot restore an image's layers after a failed pull") { () async throws -> Void in
-            guard let opened = try await parts.gate.find(failed.digest), opened.info.isPartial else { return }
+            guard let opened = try await dependencies.gate.find(failed.digest), opened.info.isPartial else { return }
             _ = try await follow(opened, await resolver.loader.located(failed))
         }
     }
@@ -220,8 +221,8 @@ package struct ImageOpener {
         guard table.states[manifest.digest] == nil else { return try await openKnown(image, mount: mount) }
         do { return try await openNew(image, mount: mount) } catch {
             // Peers must not wait for chunks that this node will not have.
-            parts.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
-            parts.pipeline.post(.removed(manifest.digest, manifest.keys))
+            dependencies.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
+            dependencies.fetchQueue.post(.removed(manifest.digest, manifest.keys))
             throw error
         }
     }
@@ -232,7 +233,7 @@ package struct ImageOpener {
         if manifest.request.inheritedLayers != nil { return try await openNew(image, mount: mount) }
         let blobs = try await prepare(manifest, mount: mount, isNew: false)
         do {
-            let opened = try await space.inGate { try await image.reopen(in: parts.gate, blobs, mount: mount) }
+            let opened = try await space.inGate { try await image.reopen(in: dependencies.gate, blobs, mount: mount) }
             return opened.info.isPartial ? try await openNew(image, mount: mount) : (opened, blobs)
         } catch let error as AgentError where error.errno == ENOENT {
             return try await openNew(image, mount: mount)
@@ -245,22 +246,24 @@ package struct ImageOpener {
         async let documents: [File] = kind.documents()
         let blobs: [BlobParts] = try await prepare(image.manifest, mount: mount, isNew: true)
         let files: [File] = try await documents
-        return (try await space.inGate { try await image.open(in: parts.gate, files, blobs, mount: mount) }, blobs)
+        return (
+            try await space.inGate { try await image.open(in: dependencies.gate, files, blobs, mount: mount) }, blobs
+        )
     }
 
-    /// Fetches all parts except the bootstrap, describes them to the pipeline and records them, before a reader can
+    /// Fetches all parts except the bootstrap, describes them to the fetch engine and records them, before a reader can
     /// come.
     private func prepare(_ manifest: ResolvedManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
         let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
-        parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        dependencies.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         describe(blobs, isMounted: mount || table.isMounted(manifest.digest))
         await recorder.record(manifest, blobs, nil)
         return blobs
     }
 
-    /// Tells the pipeline how to fetch the blobs.
+    /// Tells the fetch engine how to fetch the blobs.
     func describe(_ blobs: [BlobParts], isMounted: Bool) {
-        for blob in blobs { parts.pipeline.post(.describe(blob.key, blob.description, isMounted: isMounted)) }
+        for blob in blobs { dependencies.fetchQueue.post(.describe(blob.key, blob.description, isMounted: isMounted)) }
     }
 
     /// Joins the peers of an image that the gate already has, and offers it to them.
@@ -270,12 +273,12 @@ package struct ImageOpener {
         let kind: any ImageKind = kinds.of(manifest)
         await peers.join(manifest, isMounting: table.isMounted(manifest.digest))
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)
-        parts.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
+        dependencies.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         // Peers may ask this node to fetch chunks, even of images that have no reader here.
         describe(blobs, isMounted: table.isMounted(manifest.digest))
         noteOrigin(of: manifest)
         kind.offerToPeers()
-        parts.pipeline.post(.shared(manifest.keys))
+        dependencies.fetchQueue.post(.shared(manifest.keys))
         await replayer.learner.announce(manifest)
     }
 
@@ -285,7 +288,7 @@ package struct ImageOpener {
         }
     }
 
-    /// Takes over the gate's data on an image: handles and residency go to the pipeline. Throws `gateAway` when the
+    /// Takes over the gate's data on an image: handles and residency go to the fetch engine. Throws `gateAway` when the
     /// gate has been replaced since it sent them.
     /// - Parameter pulled: those that are new to the node count as bytes of a plain pull.
     func adopt(
@@ -302,7 +305,7 @@ package struct ImageOpener {
                 } else if blob.residentCount == 0 {
                     [UInt8](repeating: 0, count: size)
                 } else {
-                    try await parts.gate.residency(blob.handle, on: opened.connection)
+                    try await dependencies.gate.residency(blob.handle, on: opened.connection)
                 }
             attachments.append(
                 BlobAttachment(
@@ -310,12 +313,12 @@ package struct ImageOpener {
                     residency: bits))
         }
         // There is no `await` from here on.
-        guard parts.gate.current === opened.connection else { throw GateConnection.away }
+        guard dependencies.gate.current === opened.connection else { throw GateConnection.unavailable }
         var counted: Set<BlobKey> = []
         for blob in pulled where !table.states.has(.name(blob.key.blob)) && counted.insert(blob.key).inserted {
-            parts.metrics.plainPullBytes.increment(by: min(blob.description.stored.size, 1 << 50))
+            dependencies.metrics.plainPullBytes.increment(by: min(blob.description.stored.size, 1 << 50))
         }
         table.states[info.manifest] = ImageTable.State(info: info, keys: keys, isDescribed: isDescribed)
-        parts.pipeline.post(.attach(connection: opened.connection.number, attachments))
+        dependencies.fetchQueue.post(.attach(connection: opened.connection.number, attachments))
     }
 }

@@ -5,14 +5,14 @@ import RegistryClient
 
 /// Decides whether and under which key an image is shared with peers.
 struct ImagePeers: Sendable {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let policy: SharingPolicy
     /// Nil without peers.
     var copies: LayerCopies?
 
     /// Tells peers that this node is interested in the image, and learns which others are, before any part is fetched.
     func join(_ manifest: ResolvedManifest, isMounting: Bool) async {
-        guard let cluster = parts.cluster, let sharing = await sharing(of: manifest) else { return }
+        guard let cluster = dependencies.cluster, let sharing = await sharing(of: manifest) else { return }
         await cluster.images.join(
             manifest.digest, from: manifest.reference.name, blobs: manifest.keys, digests: manifest.image.sharedParts,
             key: sharing.key, fileKeys: manifest.fileKeys, layers: await copies?.announce(manifest) ?? [],
@@ -24,7 +24,7 @@ struct ImagePeers: Sendable {
         // Visibility is recorded per image, and origins from the catalogue have no digest.
         let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
         return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
-            await parts.registry.isAnonymous(reference, model: manifest.isModel ? manifest.document : nil)
+            await dependencies.registry.isAnonymous(reference, model: manifest.isModel ? manifest.document : nil)
         }
     }
 }

@@ -25,12 +25,12 @@ final class LayerAccess {
 
     private static let piecesAtOnce: Int = 4
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     private let puller: LayerPuller
 
-    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ puller: LayerPuller) {
-        (self.parts, self.table, self.puller) = (parts, table, puller)
+    nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ puller: LayerPuller) {
+        (self.dependencies, self.table, self.puller) = (dependencies, table, puller)
     }
 
     /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
@@ -46,7 +46,7 @@ final class LayerAccess {
             if await isKnown(layer.pair, orChain: manifest.isModel ? nil : chain) { continue }
             let index: ChunkIndex? = manifest.devices.first { $0.layer.diffID == layer.diffID }?.index.index
             if let index { try layer.requireKind(of: index) }
-            parts.logger.info(
+            dependencies.logger.info(
                 "a layer of another image is downloaded to verify that this image has it too",
                 metadata: ["image": "\(manifest.reference)", "layer": "\(layer.diffID)"])
             let limit: UInt64 = (index?.rawSize ?? 0) + UInt64(Limits.maxLayerHeaders)
@@ -60,7 +60,7 @@ final class LayerAccess {
     /// Whether this node has obtained the pair, or has an image with it or with that chain of layers.
     func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil) async -> Bool {
         if puller.layers.isObtained(pair) { return true }
-        await table.readListings(parts)
+        await table.readListings(dependencies)
         return table.states.has(.listed(.access(pair))) || chain.map { table.states.has(.listed(.chain($0))) } == true
     }
 
@@ -75,7 +75,7 @@ final class LayerAccess {
             "layer \(layer.descriptor.digest) of \(source.origin.name) does not have the diff ID \(layer.diffID) "
                 + "that the image's config lists")
         var download = PieceDownload(table: PieceTable(layer.descriptor), store: nil, source: source)
-        download.source.patience = .zero
+        download.source.timeout = .zero
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.diffID, guaranteed: Self.piecesAtOnce, extra: SharedAllowance(0), download.bytes)
         defer { pieces.close() }

@@ -11,9 +11,9 @@ import RegistryClient
 /// shows that the pull would succeed without chunkd, or that the agent can read the rest of the image.
 @ImageActor
 struct LayerGrant {
-    private nonisolated static let patience: Duration = .seconds(5)
+    private nonisolated static let checkTimeout: Duration = .seconds(5)
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let pulls: PullSources
 
@@ -31,7 +31,7 @@ struct LayerGrant {
     /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
     func checkAgent(_ manifest: ResolvedManifest) async throws {
         let image: Reference = manifest.request.reference
-        let registry: RegistryClient = parts.registry
+        let registry: RegistryClient = dependencies.registry
         guard let layer = await largestIncompleteLayer(of: manifest), await !registry.isAnonymous(image) else { return }
         do { try await Self.ask(registry, for: layer, of: image) } catch let error as RegistryError
             where error.isOutage && !registry.hasMirrors(image.registry)
@@ -43,7 +43,7 @@ struct LayerGrant {
     private func largestIncompleteLayer(of manifest: ResolvedManifest) async -> Descriptor? {
         // containerd uses its snapshots of the lowest layers in any case.
         let inherited = Set(manifest.allLayers.prefix(manifest.request.inheritedLayers ?? 0).map(\.diffID))
-        let incomplete = Set(await parts.pipeline.incompleteLayers())
+        let incomplete = Set(await dependencies.fetchQueue.incompleteLayers())
         return zip(manifest.devices.map(\.layer), manifest.keys).filter { layer, key in
             let isDownloaded: Bool = manifest.fullReasons[layer.diffID] != nil
             let isComplete: Bool = !table.states.images(with: key).isEmpty && !incomplete.contains(key)
@@ -55,7 +55,7 @@ struct LayerGrant {
         _ registry: RegistryClient, for layer: Descriptor, of image: Reference
     ) async throws {
         let timeout = RegistryError(.unreachable, "no host grants a layer of \(image.name) in time")
-        try await withTimeout(patience, throwing: timeout) {
+        try await withTimeout(checkTimeout, throwing: timeout) {
             try await RegistryClient.$retriesEnd.withValue(.now) {
                 do { _ = try await registry.blobSize(layer.digest, of: image) } catch let error as RegistryError
                     where !error.isOutage

@@ -24,13 +24,13 @@ package struct RawManifest: Sendable {
 
 /// Gets manifests and configs from the content store, else from peers (configs), else from the registry.
 struct ManifestLoader: Sendable {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     /// Nil without peers.
     let exchange: MetadataExchange?
     /// The manifests that it loads keep this.
     var requester: Requester?
 
-    private var registry: RegistryClient { parts.registry.acting(for: requester) }
+    private var registry: RegistryClient { dependencies.registry.acting(for: requester) }
 
     /// The manifest with this digest, from disk or from the first repository that gives it.
     func manifest(_ digest: Digest, _ origins: [ImageOrigin]) async throws -> ResolvedManifest {
@@ -43,7 +43,7 @@ struct ManifestLoader: Sendable {
     func fetchManifest(_ reference: Reference) async throws -> ResolvedManifest { try await load(download(reference)) }
 
     func stored(_ digest: Digest, _ origins: [ImageOrigin]) async -> RawManifest? {
-        await parts.stored(.manifest, digest, limit: Limits.maxManifestSize)
+        await dependencies.stored(.manifest, digest, limit: Limits.maxManifestSize)
             .map { RawManifest(digest: digest, bytes: $0, origins: origins) }
     }
 
@@ -63,10 +63,10 @@ struct ManifestLoader: Sendable {
 
     /// During an outage, a public manifest can come from the cluster. A tenant's request always needs the registry.
     private func fetch(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
-        if reference.isHub, let known = parts.publicManifests, requester?.hasOwnHub != true {
+        if reference.isHub, let known = dependencies.publicManifests, requester?.hasOwnHub != true {
             return try await fetch(model: reference, known)
         }
-        guard let known = parts.publicManifests, requester == nil, !reference.isHub else {
+        guard let known = dependencies.publicManifests, requester == nil, !reference.isHub else {
             return try await registry.manifest(reference)
         }
         let found: FetchedManifest
@@ -88,9 +88,9 @@ struct ManifestLoader: Sendable {
     private func fetch(model reference: Reference, _ known: PublicManifests) async throws(RegistryError)
         -> FetchedManifest
     {
-        let patience: ContinuousClock.Instant? = RegistryClient.retriesEnd
+        let retriesEnd: ContinuousClock.Instant? = RegistryClient.retriesEnd
         let first: Result<FetchedManifest, RegistryError> = await RegistryClient.$retriesEnd.withValue(
-            patience ?? reference.digest.map { _ in .now + ImageResolver.resolvePatience }
+            retriesEnd ?? reference.digest.map { _ in .now + ImageResolver.resolveTimeout }
         ) {
             do throws(RegistryError) { return .success(try await registry.manifest(reference)) } catch {
                 return .failure(error)
@@ -106,7 +106,7 @@ struct ManifestLoader: Sendable {
                 await registry.visibility?.note(.anonymous, on: reference.byDigest(shared.descriptor.digest))
                 return shared
             }
-            guard error.code == .rateLimited, patience == nil else { throw error }
+            guard error.code == .rateLimited, retriesEnd == nil else { throw error }
             found = try await registry.manifest(reference)
         }
         let pinned: Reference = reference.byDigest(found.descriptor.digest)
@@ -130,7 +130,7 @@ struct ManifestLoader: Sendable {
             manifest = try ResolvedManifest(digest: digest, bytes: bytes, origins: origins, requester: requester)
         }
         guard let named = document.named else { return manifest }
-        try await parts.disk.run { [content = parts.content] () throws(SystemError) in
+        try await dependencies.disk.run { [content = dependencies.content] () throws(SystemError) in
             try content.write(.manifest, digest, bytes)
             if named != digest { try content.addParent(named, of: digest) }
         }
@@ -140,18 +140,18 @@ struct ManifestLoader: Sendable {
     private func config(
         _ part: Descriptor, of image: Digest, manifest: [UInt8], _ origins: [ImageOrigin]
     ) async throws -> [UInt8] {
-        if let bytes = await parts.stored(.config, part.digest, limit: OCILimits.maxConfigSize) { return bytes }
+        if let bytes = await dependencies.stored(.config, part.digest, limit: OCILimits.maxConfigSize) { return bytes }
         if let origin = origins.first { exchange?.share(image, manifest: manifest, of: origin.reference) }
         // A peer that gets the config from this node asks for the index next.
-        parts.cluster?.metadata.expect([.config, .index], of: image)
+        dependencies.cluster?.metadata.expect([.config, .index], of: image)
         do {
             let bytes: [UInt8] = try await download(config: part, of: image, origins)
-            try await parts.store(.config, part.digest, bytes)
-            parts.cluster?.metadata.settle(.config, of: image, isHere: true)
+            try await dependencies.store(.config, part.digest, bytes)
+            dependencies.cluster?.metadata.settle(.config, of: image, isHere: true)
             return bytes
         } catch {
             for document in [MetadataDocument.config, .index] {
-                parts.cluster?.metadata.settle(document, of: image, isHere: false)
+                dependencies.cluster?.metadata.settle(document, of: image, isHere: false)
             }
             throw error
         }
@@ -183,8 +183,8 @@ struct ManifestLoader: Sendable {
 
     /// Nil for a layer without file data.
     private func index(of layer: Digest) async throws -> ResolvedManifest.LayerIndex? {
-        guard let file: File = try await parts.gate.layerIndex(layer) else { return nil }
-        return try await parts.disk.run {
+        guard let file: File = try await dependencies.gate.layerIndex(layer) else { return nil }
+        return try await dependencies.disk.run {
             let bytes: [UInt8] = try file.contents(limit: Limits.maxChunkIndexSize)
             return try ResolvedManifest.LayerIndex(bytes, digest: SHA256.hash(bytes))
         }

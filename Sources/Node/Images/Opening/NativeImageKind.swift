@@ -19,7 +19,7 @@ import Telemetry
 struct NativeImageKind: ImageKind {
     let manifest: ResolvedManifest
     let image: ChunkdImage
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let access: LayerAccess
 
     /// The manifest lists the blobs.
@@ -34,7 +34,7 @@ struct NativeImageKind: ImageKind {
             $0
         } from: {
             let file = try File.memory(name: "bootstrap")
-            try await LayerFetcher(parts.registry(for: manifest)).fetch(image.bootstrap, of: $0, into: file)
+            try await LayerFetcher(dependencies.registry(for: manifest)).fetch(image.bootstrap, of: $0, into: file)
             return file
         }
         // The file is sealed after the last write, since a sealed file cannot be written.
@@ -48,8 +48,8 @@ struct NativeImageKind: ImageKind {
     }
 
     func offerToPeers() {
-        parts.cluster?.images.offer(image.bootstrap.digest, of: manifest.digest) {
-            [gate = parts.gate, digest = manifest.digest] in
+        dependencies.cluster?.images.offer(image.bootstrap.digest, of: manifest.digest) {
+            [gate = dependencies.gate, digest = manifest.digest] in
             try await gate.bootstrapFile(digest)
         }
     }
@@ -71,7 +71,7 @@ struct NativeImageKind: ImageKind {
     private func index(of blob: ChunkdImage.Blob, isNew: Bool) async throws -> [UInt8] {
         let isKnown: Bool = isNew ? await access.isKnown(blob.pair) : true
         let bytes: [UInt8] = try await small(.index, blob.index.digest, size: blob.index.size, mayBeStored: isKnown) {
-            try await parts.registry(for: manifest).blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
+            try await dependencies.registry(for: manifest).blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
         }
         if !isKnown { access.note(blob.pair) }
         return bytes
@@ -82,13 +82,13 @@ struct NativeImageKind: ImageKind {
         _ kind: ContentStore.Kind, _ digest: Digest, size: UInt64, mayBeStored: Bool = true,
         fromRegistry: @Sendable (Reference) async throws -> [UInt8]
     ) async throws -> [UInt8] {
-        if mayBeStored, let bytes = await parts.stored(kind, digest, limit: Int(size)) {
+        if mayBeStored, let bytes = await dependencies.stored(kind, digest, limit: Int(size)) {
             offer(kind, digest)
             return bytes
         }
         let bytes: [UInt8] = try await download(
             digest, size: size, read: { try $0.contents(limit: Int(size)) }, from: fromRegistry)
-        try await parts.store(kind, digest, bytes)
+        try await dependencies.store(kind, digest, bytes)
         offer(kind, digest)
         return bytes
     }
@@ -98,12 +98,13 @@ struct NativeImageKind: ImageKind {
         _ digest: Digest, size: UInt64, read: (File) throws -> Part, from repository: (Reference) async throws -> Part
     ) async throws -> Part {
         func askPeers(isLastResort: Bool) async -> File? {
-            await parts.cluster?.images.fetchPart(digest, size: size, of: manifest.digest, isLastResort: isLastResort)
+            await dependencies.cluster?.images.fetchPart(
+                digest, size: size, of: manifest.digest, isLastResort: isLastResort)
         }
         if let file = await askPeers(isLastResort: false) { return try read(file) }
         do {
             let part: Part = try await manifest.origins.asking(repository)
-            parts.metrics.imageParts["registry"].increment(by: size)
+            dependencies.metrics.imageParts["registry"].increment(by: size)
             return part
         } catch {
             guard let file = await askPeers(isLastResort: true) else { throw error }
@@ -114,7 +115,8 @@ struct NativeImageKind: ImageKind {
     /// Offers a part to peers. The file is hashed before each answer: if it were damaged, peers would distrust this
     /// node, and this node could not tell why.
     private func offer(_ kind: ContentStore.Kind, _ digest: Digest) {
-        parts.cluster?.images.offer(digest, of: manifest.digest) { [content = parts.content, disk = parts.disk] in
+        dependencies.cluster?.images.offer(digest, of: manifest.digest) {
+            [content = dependencies.content, disk = dependencies.disk] in
             try await disk.run {
                 guard let bytes = content.verified(kind, digest, limit: Limits.maxChunkIndexSize) else {
                     throw AgentError(.image, "\(kind.rawValue) \(digest) is missing or damaged on disk")
@@ -133,7 +135,7 @@ struct NativeImageKind: ImageKind {
         // After wrong bytes, the table is requested once more, past mirrors and caches. Whole blobs are treated the
         // same way.
         for bypassingCaches in [false, true] {
-            let bytes: [UInt8] = try await parts.registry(for: manifest)
+            let bytes: [UInt8] = try await dependencies.registry(for: manifest)
                 .blob(blob.descriptor, range: total - size..<total, of: reference, bypassingCaches: bypassingCaches)
             let digest = SHA256.hash(bytes)
             if digest == blob.seekTable { return bytes }

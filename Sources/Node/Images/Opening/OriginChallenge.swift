@@ -43,7 +43,7 @@ package final class OriginChallenge: Sendable {
         _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
             if proven.withLock({ $0.contains(claim) }) { return }
-            try await check(blob, at: origin, kinds.parts.registry(for: manifest))
+            try await check(blob, at: origin, kinds.dependencies.registry(for: manifest))
             proven.withLock { proven in
                 if proven.count >= Self.maxProven { proven = [] }
                 proven.insert(claim)

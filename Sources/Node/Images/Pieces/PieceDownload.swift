@@ -21,7 +21,7 @@ struct PieceSource: Sendable {
     let work: WorkQueue
     var checkRoom: PullRequest.RoomCheck?
     /// How long one piece is retried. The default is that of reads in an outage.
-    var patience: Duration = .seconds(600)
+    var timeout: Duration = .seconds(600)
     /// Whether a piece of a large blob of this pull has arrived.
     let hasBegun: Monitor<Bool> = Monitor(false)
 
@@ -55,7 +55,8 @@ protocol PieceStore: Sendable {
 }
 
 /// Downloads a layer or a model's file in pieces. Each is fetched once, for this node and for the peers that request it.
-/// Pieces have no published hashes, so the sink verifies the whole blob, and then calls `confirm` or `doubt`.
+/// Pieces have no published hashes, so the sink verifies the whole blob, and then calls `confirm` or
+/// `noteDigestMismatch`.
 struct PieceDownload: Sendable {
     private typealias Flight = SingleFlight<Int, Void>.Flight
 
@@ -121,7 +122,7 @@ struct PieceDownload: Sendable {
                 if table.count > 1 { source.hasBegun.withLock { $0 = true } }
                 return value
             } catch let error as RegistryError {
-                if retries == 0 { end = .now + source.patience }
+                if retries == 0 { end = .now + source.timeout }
                 let backoff: Duration = Self.backoff.delay(afterFailures: retries + 1)
                 let pause: Duration = min(Self.maxRetryAfter, max(error.retryAfter ?? .zero, backoff))
                 // An outage at the very start of a pull is reported at once.
@@ -168,13 +169,13 @@ struct PieceDownload: Sendable {
 
     /// Notes that the blob does not match its digest. What peers sent comes from the origin next. If they sent nothing,
     /// all of it does, past the caches on the way. False if that has been tried.
-    func doubt() async -> Bool {
+    func noteDigestMismatch() async -> Bool {
         // The hashes show later which peer was wrong.
         var hashes: [Int: Digest] = [:]
         for (number, location) in table.locationsFromPeers {
             hashes[number] = await tolerating("cannot hash a peer's piece") { try await hash(number, at: location) }
         }
-        let (dropped, isWorthRetrying): ([Int], Bool) = table.doubt(hashes)
+        let (dropped, isWorthRetrying): ([Int], Bool) = table.noteDigestMismatch(hashes)
         for number in dropped { store?.note(number, of: digest, isHere: false) }
         return isWorthRetrying
     }

@@ -160,7 +160,7 @@ final class PieceTable: Sendable {
 
     /// Drops the pieces that peers sent, or else all, and takes the next route.
     /// - Parameter hashes: those of `locationsFromPeers`.
-    func doubt(_ hashes: [Int: Digest]) -> (dropped: [Int], isWorthRetrying: Bool) {
+    func noteDigestMismatch(_ hashes: [Int: Digest]) -> (dropped: [Int], isWorthRetrying: Bool) {
         state.withLock { state in
             let (senders, wasLast): ([Int: NodeName], Bool) = (state.senders, state.route == .pastCaches)
             for (number, peer) in senders { state.evidence[number] = hashes[number].map { (peer, $0, false) } }

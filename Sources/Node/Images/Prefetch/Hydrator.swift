@@ -6,9 +6,9 @@ import Settings
 /// Starts and stops the background fetch of the rest of each mounted image.
 @ImageActor
 final class Hydrator {
-    private static let maxAskedForContainers: Int = 256
+    private static let maxRequestedForContainers: Int = 256
 
-    private let pipeline: FetchPipeline
+    private let fetchQueue: FetchEventQueue
     private let table: ImageTable
     /// A change starts or stops the hydration of mounted images at once.
     var settings: AgentSettings.Hydrate {
@@ -18,13 +18,13 @@ final class Hydrator {
             }
         }
     }
-    /// The pipeline's job for each image.
+    /// The fetch engine's job for each image.
     private(set) var jobs: [Digest: UInt64] = [:]
     /// The images that were last requested for containers.
-    private(set) var askedForContainers: [Digest] = []
+    private(set) var requestedForContainers: [Digest] = []
 
-    nonisolated init(_ pipeline: FetchPipeline, _ table: ImageTable, _ settings: AgentSettings.Hydrate) {
-        (self.pipeline, self.table) = (pipeline, table)
+    nonisolated init(_ fetchQueue: FetchEventQueue, _ table: ImageTable, _ settings: AgentSettings.Hydrate) {
+        (self.fetchQueue, self.table) = (fetchQueue, table)
         self.settings = settings
     }
 
@@ -44,19 +44,20 @@ final class Hydrator {
             jobs[digest] == nil,
             state.info.blobs.contains(where: { !$0.fullyCached && $0.residentCount < $0.chunkCount })
         else { return }
-        jobs[digest] = pipeline.hydrate(state.keys, after: delay)
+        jobs[digest] = fetchQueue.hydrate(state.keys, after: delay)
     }
 
     func stop(_ digest: Digest) {
-        if let job: UInt64 = jobs.removeValue(forKey: digest) { pipeline.post(.stopBulk(job)) }
+        if let job: UInt64 = jobs.removeValue(forKey: digest) { fetchQueue.post(.stopBulk(job)) }
     }
 
     /// Brings the hydration of an image forward, since a container depends on its sources until it is complete.
     func hasten(_ digest: Digest) {
-        if let job: UInt64 = jobs[digest] { pipeline.post(.hasten(job, settings.containerDelay)) }
+        if let job: UInt64 = jobs[digest] { fetchQueue.post(.hasten(job, settings.containerDelay)) }
     }
 
-    func noteAskedForContainers(_ digest: Digest) {
-        askedForContainers = askedForContainers.filter { $0 != digest }.suffix(Self.maxAskedForContainers) + [digest]
+    func noteRequestedForContainers(_ digest: Digest) {
+        requestedForContainers =
+            requestedForContainers.filter { $0 != digest }.suffix(Self.maxRequestedForContainers) + [digest]
     }
 }

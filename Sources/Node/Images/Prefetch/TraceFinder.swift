@@ -8,7 +8,7 @@ import RegistryClient
 struct TraceFinder: Sendable {
     private typealias Answer = (trace: AccessTrace?, validFor: Duration)
 
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     /// Nil without peers.
     let exchange: MetadataExchange?
     let lookups: LookupMemory
@@ -17,7 +17,7 @@ struct TraceFinder: Sendable {
     /// Without one, peers are asked before the registry.
     func trace(of manifest: ResolvedManifest) async throws -> AccessTrace? {
         exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        parts.cluster?.metadata.expect([.trace], of: manifest.digest)
+        dependencies.cluster?.metadata.expect([.trace], of: manifest.digest)
         do {
             let answer: Answer = try await findTrace(of: manifest)
             exchange?.note(answer.trace, of: manifest.digest, in: manifest.reference, validFor: answer.validFor)
@@ -38,11 +38,11 @@ struct TraceFinder: Sendable {
             // The listing is not retried, since the image works without a trace.
             let listed: [Descriptor] =
                 if let known { try known.listing.get().artifacts } else {
-                    try await parts.registry(for: manifest).referrers(
+                    try await dependencies.registry(for: manifest).referrers(
                         of: image, artifactType: AccessTrace.mediaType, in: repository, attempts: 1, priority: .prefetch
                     )
                 }
-            let trace: AccessTrace? = try await parts.registry(for: manifest).trace(
+            let trace: AccessTrace? = try await dependencies.registry(for: manifest).trace(
                 among: listed, of: image, blobs: blobs, in: repository, priority: .prefetch)?.trace
             return (trace, TraceDocument.lifetime - (known?.age ?? .zero))
         } catch {

@@ -26,7 +26,7 @@ final class TraceLearner {
     /// Time for which reads are still reported once all chunks are here, at most.
     private static let completeTime: Duration = .seconds(10)
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     /// Nil without peers.
     private let exchange: MetadataExchange?
@@ -38,10 +38,10 @@ final class TraceLearner {
     private var latest: [String: Digest] = [:]
 
     nonisolated init(
-        _ parts: ImageDependencies, _ table: ImageTable, _ exchange: MetadataExchange?, policy: SharingPolicy,
+        _ dependencies: ImageDependencies, _ table: ImageTable, _ exchange: MetadataExchange?, policy: SharingPolicy,
         isEnabled: Bool
     ) {
-        (self.parts, self.table, self.exchange, self.policy) = (parts, table, exchange, policy)
+        (self.dependencies, self.table, self.exchange, self.policy) = (dependencies, table, exchange, policy)
         exchange?.sharesLearnedTraces = isEnabled
     }
 
@@ -100,14 +100,14 @@ final class TraceLearner {
     /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
     func start(_ manifest: ResolvedManifest, _ rules: LearnedTrace, _ lookup: TraceLookup) {
         guard let exchange = exchange(for: manifest), recordings.count < Self.maxRecordings else { return }
-        let id: UInt64 = parts.pipeline.record(manifest.keys, isPassive: true)
+        let id: UInt64 = dependencies.fetchQueue.record(manifest.keys, isPassive: true)
         let previous: Task<Void, Never>? = recordings[manifest.digest]?.task
         previous?.cancel()
         let task: Task<Void, Never> = Task {
             await previous?.value
             let found: FoundTraces = await lookup.value
             if found.published == nil { await learn(id, manifest, rules, received: found.learned, exchange) }
-            parts.pipeline.post(.endRecording(id))
+            dependencies.fetchQueue.post(.endRecording(id))
             if recordings[manifest.digest]?.id == id { recordings[manifest.digest] = nil }
         }
         recordings[manifest.digest] = (id, task)
@@ -148,7 +148,7 @@ final class TraceLearner {
         var stored: AccessTrace?
         while true {
             let isLast: Bool = Task.isCancelled || .now >= end
-            let recorded: FetchPipeline.Recorded = await parts.pipeline.recorded(id)
+            let recorded: FetchEventQueue.Recorded = await dependencies.fetchQueue.recorded(id)
             hidden.formUnion(blobsOfOthers(in: manifest))
             if recorded.chunks > chunksRead || stored == nil {
                 if chunksRead == 0, recorded.chunks > 0 { end = .now + Self.startTime }
@@ -166,9 +166,9 @@ final class TraceLearner {
         }
         guard !own.isEmpty, let stored else { return }
         let image: String = "\(manifest.reference)"
-        parts.metrics.events.note(
+        dependencies.metrics.events.note(
             .traceRecorded, image, "\(stored.chunkCount) of \(stored.imageChunkCount) chunks, learned for peers")
-        parts.logger.info(
+        dependencies.logger.info(
             "access trace learned",
             metadata: ["image": "\(image)", "chunks": "\(stored.chunkCount)", "bytes": "\(stored.bytes)"])
     }

@@ -28,15 +28,16 @@ final class TraceReplayer {
     /// Limit of the time to find and fetch a trace.
     private static let traceLookupLimit = Duration.seconds(10)
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let finder: TraceFinder
     let learner: TraceLearner
     var isEnabled: Bool
     /// Access traces being looked for or replayed. A new replay replaces the image's last one instead of joining it.
     private var replays: [Digest: Task<Void, Never>] = [:]
 
-    nonisolated init(_ parts: ImageDependencies, _ finder: TraceFinder, _ learner: TraceLearner, isEnabled: Bool) {
-        (self.parts, self.finder, self.learner) = (parts, finder, learner)
+    nonisolated init(_ dependencies: ImageDependencies, _ finder: TraceFinder, _ learner: TraceLearner, isEnabled: Bool)
+    {
+        (self.dependencies, self.finder, self.learner) = (dependencies, finder, learner)
         self.isEnabled = isEnabled
     }
 
@@ -61,9 +62,9 @@ final class TraceReplayer {
     /// Fetches the chunks that the trace names, once the trace is here, and learns from the image's readers.
     /// - Parameters:
     ///   - isComplete: all chunks are resident, so no read will be reported.
-    ///   - isSpaceShort: a learned trace is not replayed, since it could take the space that readers need.
+    ///   - isSpaceLow: a learned trace is not replayed, since it could take the space that readers need.
     func replay(
-        _ lookup: TraceLookup, _ manifest: ResolvedManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceShort: Bool
+        _ lookup: TraceLookup, _ manifest: ResolvedManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceLow: Bool
     ) {
         stop(manifest.digest)
         let indexes: [ChunkIndex] = blobs.map(\.description.layout.index)
@@ -77,8 +78,8 @@ final class TraceReplayer {
             }
         if let rules { learner.start(manifest, rules, lookup) }
         replays[manifest.digest] = Task {
-            let outcome = await runReplay(lookup, manifest, isSpaceShort ? nil : rules)
-            parts.metrics.traces.replays[outcome.rawValue].increment()
+            let outcome = await runReplay(lookup, manifest, isSpaceLow ? nil : rules)
+            dependencies.metrics.traces.replays[outcome.rawValue].increment()
             // A cancelled replay was already removed from `replays`, and another one may be in its place.
             if !Task.isCancelled { replays[manifest.digest] = nil }
         }
@@ -108,26 +109,26 @@ final class TraceReplayer {
         if let error = found.error {
             let reason =
                 (error as? RegistryError)?.reason ?? (error is CancellationError ? "deadline" : "invalid_document")
-            parts.metrics.traces.errors[reason].increment()
-            parts.logger.info(
+            dependencies.metrics.traces.errors[reason].increment()
+            dependencies.logger.info(
                 "access trace not replayed",
                 metadata: ["image": "\(image)", "reason": "\(reason)", "error": "\(error)"])
         }
         guard let trace = found.published ?? found.learned.flatMap({ rules?.trace(of: $0.runs) }) else {
             if found.error != nil { return .failed }
-            parts.logger.debug("the image has no access trace", metadata: ["image": "\(image)"])
+            dependencies.logger.debug("the image has no access trace", metadata: ["image": "\(image)"])
             return .absent
         }
         let isLearned: Bool = found.published == nil
         let keys = manifest.keys
-        let outcome = await parts.pipeline.replay(
+        let outcome = await dependencies.fetchQueue.replay(
             trace.runs.map { .init(keys[$0.blob], $0.chunks) }, isLearned: isLearned)
         if Task.isCancelled { return .stopped }
-        parts.metrics.events.note(
+        dependencies.metrics.events.note(
             .traceReplayed, image,
             "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested"
                 + (isLearned ? ", by a learned trace" : ""))
-        parts.logger.info(
+        dependencies.logger.info(
             isLearned ? "learned access trace replayed" : "access trace replayed",
             metadata: [
                 "image": "\(image)", "chunks": "\(trace.chunkCount)", "asked": "\(outcome.asked)",

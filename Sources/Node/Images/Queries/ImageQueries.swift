@@ -10,7 +10,7 @@ import OCISpec
 /// Answers questions about images, and changes nothing.
 @ImageActor
 package struct ImageQueries {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let recorder: ImageRecorder
     let resolver: ImageResolver
@@ -28,14 +28,14 @@ package struct ImageQueries {
             let image = try await resolver.stored(text)
             return ("image", image.keys.map { Target(key: $0, chunk: nil, registry: image.reference.registry) })
         }
-        let records = try await parts.catalogue.images()
+        let records = try await dependencies.catalogue.images()
         func registry(of key: BlobKey) -> String {
             let name = records.first { $0.blobs.contains { $0.key == key } }?.repository ?? ""
             return (try? Reference(name))?.registry ?? "unknown"
         }
         let blobs = Set(table.states.values.flatMap(\.keys)).filter { $0.blob == digest }.sorted { $0.index < $1.index }
         if !blobs.isEmpty { return ("blob", blobs.map { Target(key: $0, chunk: nil, registry: registry(of: $0)) }) }
-        let locations = try await parts.catalogue.locations(of: [digest]).first ?? []
+        let locations = try await dependencies.catalogue.locations(of: [digest]).first ?? []
         guard !locations.isEmpty else {
             throw AgentError(
                 .notFound,
@@ -95,11 +95,11 @@ package struct ImageQueries {
         guard let image: Digest = table.states.images(with: key).first, let state = table.states[image],
             let device = state.info.isPartial ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),
             let index = try? await chunkIndex(of: key), chunk < index.count,
-            let bootstrap = try? await parts.gate.bootstrapFile(state.info.isPartial ? key.blob : image)
+            let bootstrap = try? await dependencies.gate.bootstrapFile(state.info.isPartial ? key.blob : image)
         else { return nil }
         let hidden: Int = state.info.isPartial ? LayerTree.directoryName.utf8.count + 1 : 0
         let wanted = index[chunk].range
-        return await parts.disk.run {
+        return await dependencies.disk.run {
             guard let bytes = try? bootstrap.contents(limit: Limits.maxBootstrapSize) else { return nil }
             let found = bytes.withUnsafeBytes { raw in
                 try? DataFinder.find(raw, devices: [device], maxInodes: Self.maxInodes) { _, range in
@@ -111,11 +111,13 @@ package struct ImageQueries {
     }
 
     private func chunkIndex(of key: BlobKey) async throws -> ChunkIndex? {
-        if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
+        if let bytes = await dependencies.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
             return try ChunkIndex(caibx: bytes)
         }
         // chunkgate has those of OCI images.
-        guard let file = try await parts.gate.layerIndex(key.blob) else { return nil }
-        return try await parts.disk.run { try ChunkIndex(caibx: try file.contents(limit: Limits.maxChunkIndexSize)) }
+        guard let file = try await dependencies.gate.layerIndex(key.blob) else { return nil }
+        return try await dependencies.disk.run {
+            try ChunkIndex(caibx: try file.contents(limit: Limits.maxChunkIndexSize))
+        }
     }
 }

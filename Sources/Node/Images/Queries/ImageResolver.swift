@@ -10,15 +10,15 @@ import RegistryClient
 /// Finds the manifest that a reference or digest stands for.
 @ImageActor
 package struct ImageResolver {
-    let parts: ImageDependencies
+    let dependencies: ImageDependencies
     let table: ImageTable
     let recorder: ImageRecorder
     let loader: ManifestLoader
 
     /// How long a registry may take to resolve a tag when the node has an earlier answer.
-    nonisolated static let resolvePatience = Duration.seconds(5)
+    nonisolated static let resolveTimeout = Duration.seconds(5)
     /// The same for the Hub, where resolving includes the download of small files. Retries still end earlier.
-    private nonisolated static let hubPatience: Duration = .seconds(60)
+    private nonisolated static let hubTimeout: Duration = .seconds(60)
 
     /// The image that a reference stands for. The registry is asked for a tag. If it cannot be reached, the tag's last
     /// known image is taken, if the node has one. A digest alone, or the beginning of one, stands for an image on this
@@ -26,7 +26,7 @@ package struct ImageResolver {
     package func resolve(_ text: String, for requester: Requester?) async throws -> (
         manifest: ResolvedManifest, name: String?
     ) {
-        let loader = ManifestLoader(parts: parts, exchange: self.loader.exchange, requester: requester)
+        let loader = ManifestLoader(dependencies: dependencies, exchange: self.loader.exchange, requester: requester)
         if requester?.isExclusive == true { return try await resolveAtOrigin(try Reference(text), loader) }
         if DigestPrefix(text) != nil { return (try await stored(text).scoped(to: nil), nil) }
         let reference = try Reference(text)
@@ -51,7 +51,7 @@ package struct ImageResolver {
         do {
             return (try await fetchPromptly(reference, loader), name)
         } catch  where Self.isOutage(error) {
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "registry is not responding: using the last known image for the reference",
                 metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
             return (try await loader.manifest(known, [origin]), name)
@@ -79,10 +79,10 @@ package struct ImageResolver {
         -> ResolvedManifest
     {
         guard reference.isHub else {
-            return try await withTimeout(Self.resolvePatience) { try await loader.fetchManifest(reference) }
+            return try await withTimeout(Self.resolveTimeout) { try await loader.fetchManifest(reference) }
         }
-        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.resolvePatience) {
-            try await withTimeout(Self.hubPatience) { try await loader.fetchManifest(reference) }
+        return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.resolveTimeout) {
+            try await withTimeout(Self.hubTimeout) { try await loader.fetchManifest(reference) }
         }
     }
 
@@ -92,12 +92,12 @@ package struct ImageResolver {
         manifest: ResolvedManifest, name: String?
     ) {
         if reference.isHub, let known: Digest = await lastKnownImage(reference),
-            await parts.registry.isAnonymous(reference.byDigest(known))
+            await dependencies.registry.isAnonymous(reference.byDigest(known))
         {
             do { return (try await fetchPromptly(reference, loader), Self.canonical(reference)) } catch
                 where Self.isOutage(error)
             {
-                parts.logger.warning(
+                dependencies.logger.warning(
                     "the Hub is unavailable: using the last known version of a public model",
                     metadata: ["reference": "\(reference)", "manifest": "\(known)", "error": "\(error)"])
                 let origin = ImageOrigin(reference: reference, provenAt: 0)
@@ -109,7 +109,7 @@ package struct ImageResolver {
         let inline: Set<Digest> = Set(manifest.image.files.filter { $0.data != nil }.map(\.digest))
         let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
         if !reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
-            try await parts.registry(for: manifest).proveAccess(to: largest, of: manifest.request.reference)
+            try await dependencies.registry(for: manifest).proveAccess(to: largest, of: manifest.request.reference)
         }
         return (manifest, Self.canonical(reference))
     }
@@ -125,9 +125,11 @@ package struct ImageResolver {
 
     /// Whether a reference still resolves to this image. It takes a HEAD request, which pull limits do not count.
     package func resolves(_ reference: Reference, to manifest: Digest) async throws -> Bool {
-        let named: Digest = try await parts.registry.resolve(reference).digest
+        let named: Digest = try await dependencies.registry.resolve(reference).digest
         if named == manifest { return true }
-        return await parts.disk.run { [content = parts.content] in content.parents(of: manifest).contains(named) }
+        return await dependencies.disk.run { [content = dependencies.content] in
+            content.parents(of: manifest).contains(named)
+        }
     }
 
     private static func isOutage(_ error: any Error) -> Bool {
@@ -169,7 +171,7 @@ package struct ImageResolver {
     /// The images on this node that were resolved through a matching image index.
     private func images(inIndex matches: @escaping @Sendable (Digest) -> Bool) async -> [Digest] {
         let manifests: [Digest] = Array(table.states.keys)
-        return await parts.disk.run { [content = parts.content] in
+        return await dependencies.disk.run { [content = dependencies.content] in
             manifests.filter { content.parents(of: $0).contains(where: matches) }
         }
     }
@@ -200,7 +202,7 @@ package struct ImageResolver {
     func storedManifest(
         _ digest: Digest, _ known: CatalogueImage? = nil, orIn fallback: Reference? = nil
     ) async throws -> ResolvedManifest {
-        let record = if let known { known } else { try await parts.catalogue.image(digest) }
+        let record = if let known { known } else { try await dependencies.catalogue.image(digest) }
         var origins: [ImageOrigin] = ImageRecorder.origins(record?.origins ?? [])
         if origins.isEmpty, let fallback { origins = [ImageOrigin(reference: fallback, provenAt: 0)] }
         guard !origins.isEmpty else {
@@ -213,7 +215,7 @@ package struct ImageResolver {
     func named(_ manifest: ResolvedManifest) async -> ResolvedManifest {
         guard let wished = manifest.image.wishedNames else { return manifest }
         if let known = table.states[manifest.digest] { return manifest.with(names: known.names) }
-        return manifest.with(names: await parts.gate.names(of: manifest.digest, wished: wished))
+        return manifest.with(names: await dependencies.gate.names(of: manifest.digest, wished: wished))
     }
 
     /// The form of a reference in the catalogue: with its tag, its digest, or both.

@@ -9,7 +9,7 @@ extension ImageService {
     package func recordIndexes(of manifest: Digest) async {
         let indexes: [Digest] = pulls.documents.indexes(of: manifest)
         guard !indexes.isEmpty else { return }
-        await parts.disk.run { [content = parts.content] in
+        await dependencies.disk.run { [content = dependencies.content] in
             // A name for diagnostics must not fail a pull.
             for index in indexes {
                 tolerating("cannot record an image index") { try content.addParent(index, of: manifest) }
@@ -24,15 +24,15 @@ extension ImageService {
         let reference: Reference? = Digest(text) == nil ? try? Reference(text) : nil
         guard let digest = Digest(text) ?? reference?.digest, reference?.isHub != true else { return nil }
         func isKnown(_ manifest: Digest) -> Bool {
-            table.states[manifest] != nil || parts.reports.leftToContainerd("\(manifest)") != nil
+            table.states[manifest] != nil || dependencies.reports.leftToContainerd("\(manifest)") != nil
         }
         if isKnown(digest) { return digest }
-        let entries: [Digest]? = try? await withTimeout(ImageResolver.resolvePatience) {
+        let entries: [Digest]? = try? await withTimeout(ImageResolver.resolveTimeout) {
             await pulls.documents.entries(ofIndex: digest, download: reference)
         }
         if let listed = entries?.first(where: isKnown) { return listed }
         let manifests: [Digest] = table.states.keys.sorted()
-        return await parts.disk.run { [content = parts.content] in
+        return await dependencies.disk.run { [content = dependencies.content] in
             manifests.first { content.listing(of: $0)?.files.contains(.config(digest)) == true }
         }
     }

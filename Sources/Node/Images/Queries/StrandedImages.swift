@@ -19,19 +19,19 @@ package struct StrandedImage: Equatable, Sendable {
 /// Finds and reports mounted images that cannot be completed.
 @ImageActor
 package final class StrandedImages {
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     private let space: SpaceManager
     /// Images that have been reported as impossible to complete.
     private var reported: Set<Digest> = []
 
-    nonisolated init(_ parts: ImageDependencies, _ table: ImageTable, _ space: SpaceManager) {
-        (self.parts, self.table, self.space) = (parts, table, space)
+    nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ space: SpaceManager) {
+        (self.dependencies, self.table, self.space) = (dependencies, table, space)
     }
 
     /// The mounted images that cannot be completed, by manifest digest.
     package func all() async -> [StrandedImage] {
-        let lost: [BlobKey: Loss] = await parts.pipeline.lost()
+        let lost: [BlobKey: Loss] = await dependencies.fetchQueue.lost()
         var found: [StrandedImage] = []
         let suspects: Set<Digest> = table.states.unserved.union(space.tooLarge.keys)
             .union(lost.keys.flatMap(table.states.images(with:)))
@@ -39,7 +39,7 @@ package final class StrandedImages {
             guard let state: ImageTable.State = table.states[digest], state.info.mounted,
                 let reason: String = reason(digest, state, lost)
             else { continue }
-            let known: String? = try? await parts.catalogue.image(digest)?.references.first
+            let known: String? = try? await dependencies.catalogue.image(digest)?.references.first
             let name: String = known ?? state.repository.map { "\($0.name)@\(digest)" } ?? "\(digest)"
             found.append(StrandedImage(manifest: digest, name: name, reason: reason))
         }
@@ -63,10 +63,10 @@ package final class StrandedImages {
     /// Updates the metric, and reports each image once for as long as it stays stranded.
     func report() async {
         let images: [StrandedImage] = await all()
-        parts.metrics.strandedImages.set(images.count)
+        dependencies.metrics.strandedImages.set(images.count)
         for image in images where !reported.contains(image.manifest) {
-            parts.metrics.events.note(.imageStranded, image.name, image.reason)
-            parts.logger.error(
+            dependencies.metrics.events.note(.imageStranded, image.name, image.reason)
+            dependencies.logger.error(
                 "a mounted image cannot be completed",
                 metadata: ["image": "\(image.name)", "manifest": "\(image.manifest)", "reason": "\(image.reason)"])
         }

@@ -47,7 +47,7 @@ package actor Scrubber {
     private let settings: AgentSettings.Scrub
     /// The file that keeps the progress over restarts.
     private let file: String
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let images: GateSync
     private var progress = Progress()
     private var saved = ContinuousClock.now
@@ -56,13 +56,13 @@ package actor Scrubber {
     /// The time before which the list is not requested again for a new image. A long list costs more.
     private var knownUntil: ContinuousClock.Instant = .now
 
-    package init(_ settings: AgentSettings.Scrub, file: String, _ parts: ImageDependencies, images: GateSync) {
-        (self.settings, self.file, self.parts, self.images) = (settings, file, parts, images)
+    package init(_ settings: AgentSettings.Scrub, file: String, _ dependencies: ImageDependencies, images: GateSync) {
+        (self.settings, self.file, self.dependencies, self.images) = (settings, file, dependencies, images)
     }
 
     /// Runs until the task is cancelled.
     package func run() async {
-        let bytes = await parts.disk.run { [file] in
+        let bytes = await dependencies.disk.run { [file] in
             tolerating("cannot read the scrub position", mayBeMissing: true) {
                 try File(path: file, flags: O_RDONLY).contents(limit: Self.maxFile)
             }
@@ -87,7 +87,7 @@ package actor Scrubber {
 
     /// Sends at most one request to hash chunks. Returns how long to wait before the next step.
     private func step() async -> Duration {
-        guard let connection = parts.gate.current?.number else {
+        guard let connection = dependencies.gate.current?.number else {
             // A new node's first pass should find it empty, and not hash its first image during the download.
             return progress.begun == nil ? .milliseconds(100) : Self.idlePause
         }
@@ -96,9 +96,9 @@ package actor Scrubber {
             progress = Progress(begun: WallClock.seconds, cursor: ScrubCursor(), ended: progress.ended)
         }
         do throws(AgentError) {
-            guard try await parts.gate.counters()[.blockedReaders] ?? 0 == 0 else { return Self.readersPause }
+            guard try await dependencies.gate.counters()[.blockedReaders] ?? 0 == 0 else { return Self.readersPause }
             if known?.connection != connection {
-                let images: [GateProtocol.ImageInfo] = try await parts.gate.list()
+                let images: [GateProtocol.ImageInfo] = try await dependencies.gate.list()
                 (known, knownUntil) = ((connection, images), .now + .milliseconds(50) * max(0, images.count - 16))
             }
             guard let target = progress.cursor?.target(in: known?.images ?? []) else { return await endPass() }
@@ -132,13 +132,13 @@ package actor Scrubber {
         let count = min(
             GateProtocol.maxVerifyChunks, Int(target.blob.chunkCount) - target.cursor.chunk,
             rate.map { max(1, Int(clamping: $0 / mean)) } ?? .max)
-        let result = try await parts.gate.verify(target.blob.handle, first: target.cursor.chunk, count: count)
+        let result = try await dependencies.gate.verify(target.blob.handle, first: target.cursor.chunk, count: count)
         var next = target.cursor
         next.chunk += max(1, result.checked + result.absent)
         progress.cursor = next
         let bytes = UInt64(result.checked) * mean
         progress.bytes += bytes
-        parts.metrics.scrubbedBytes.increment(by: bytes)
+        dependencies.metrics.scrubbedBytes.increment(by: bytes)
         if !result.bad.isEmpty {
             await replace(result.bad, of: target)
             return Self.damagePause
@@ -155,7 +155,7 @@ package actor Scrubber {
             progress.repaired += UInt64(repaired.count)
             if repaired.count < chunks.count { problem = "\(chunks.count - repaired.count) chunks are still absent" }
         } catch { problem = "\(error)" }
-        parts.logger.error(
+        dependencies.logger.error(
             "the disk returned corrupt data: damaged chunks are fetched again",
             metadata: [
                 "manifest": "\(target.manifest)", "blob": "\(target.blob.digest)", "chunks": "\(chunks)",
@@ -165,7 +165,7 @@ package actor Scrubber {
 
     private func endPass() async -> Duration {
         let now = WallClock.seconds
-        parts.logger.info(
+        dependencies.logger.info(
             "scrub pass finished",
             metadata: [
                 "bytes": "\(progress.bytes)", "damagedChunks": "\(progress.damaged)",
@@ -181,7 +181,7 @@ package actor Scrubber {
     /// Saves the progress. If this fails, a pass may start again from its beginning after a restart.
     private func save() async {
         saved = .now
-        await parts.disk.run { [file, progress] in
+        await dependencies.disk.run { [file, progress] in
             _ = tolerating("cannot save the scrub position") {
                 try Directory.replaceFile(file, ControlJSON.encode(progress))
             }

@@ -19,9 +19,9 @@ package final class GateSync {
     nonisolated static let readersFirst = Duration.seconds(2)
     /// The same before the images that no reader waits for are taken over.
     private static let awaitedFirst: Duration = .milliseconds(500)
-    private static let syncPatience = Duration.seconds(10)
+    private static let syncTimeout = Duration.seconds(10)
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     private let locks: ImageLocks
     private let recorder: ImageRecorder
@@ -39,9 +39,11 @@ package final class GateSync {
     private var gateSeen: ContinuousClock.Instant = .now
 
     nonisolated init(_ opener: ImageOpener, _ evictor: Evictor) {
-        (self.opener, self.evictor, parts, table, locks) = (opener, evictor, opener.parts, opener.table, opener.locks)
+        (self.opener, self.evictor, dependencies, table, locks) = (
+            opener, evictor, opener.dependencies, opener.table, opener.locks
+        )
         (recorder, resolver, hydrator, replayer) = (opener.recorder, opener.resolver, opener.hydrator, opener.replayer)
-        opener.parts.cluster?.beginRestoring()
+        opener.dependencies.cluster?.beginRestoring()
     }
 
     /// Takes over the gate's images. Durable data is not fetched again. One bad image does not stop the others: an
@@ -52,9 +54,9 @@ package final class GateSync {
         isSynced = false
         dropStates()
         // Another connection has replaced this one. Its notice is on the way.
-        guard let gate = parts.gate.current, gate.number == connection else { return }
+        guard let gate = dependencies.gate.current, gate.number == connection else { return }
         do {
-            let images = try await parts.gate.list()
+            let images = try await dependencies.gate.list()
             guard self.connection == connection else { return }
             // A mount that was under way has maybe opened its image on this connection, before or after the gate made
             // its list.
@@ -63,22 +65,24 @@ package final class GateSync {
             }
             table.isComplete = true
             // Until all images are taken over, the one that serves a reader may not be the one whose repository works.
-            parts.pipeline.post(.describing(true))
+            dependencies.fetchQueue.post(.describing(true))
             opener.pulls.awaitReports(if: images.contains(where: Self.isNeeded))
             // These may have to fetch, so nothing waits for them without a limit.
-            for handle in await parts.pipeline.awaitedHandles() { Task { await self.takeImage(withHandle: handle) } }
+            for handle in await dependencies.fetchQueue.awaitedHandles() {
+                Task { await self.takeImage(withHandle: handle) }
+            }
             let gone: [Digest] = await reconcile(images)
             Task { await self.evictor.kept.tell() }
             isSynced = true
-            parts.logger.info(
+            dependencies.logger.info(
                 "synchronized with chunkgate",
                 metadata: ["images": "\(images.count)", "mounted": "\(images.count { $0.mounted })"])
             Task {
                 await self.takeAll(images.map { GateClient.Opened(info: $0, connection: gate) }, gone: gone, connection)
             }
         } catch {
-            parts.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
-            if parts.gate.current?.number == connection { parts.gate.reconnect() }
+            dependencies.logger.error("cannot synchronize with chunkgate", metadata: ["error": "\(error)"])
+            if dependencies.gate.current?.number == connection { dependencies.gate.reconnect() }
         }
     }
 
@@ -108,7 +112,7 @@ package final class GateSync {
         func isOpen(_ digest: Digest) -> Bool {
             table.states[digest].map { $0.keys.isEmpty && $0.info.mounted && !$0.isUnserved } ?? false
         }
-        guard let gate = parts.gate.current, gate.number == connection,
+        guard let gate = dependencies.gate.current, gate.number == connection,
             let digest: Digest = table.states.images(withHandle: handle).first(where: isOpen),
             let info: GateProtocol.ImageInfo = table.states[digest]?.info
         else { return }
@@ -117,7 +121,8 @@ package final class GateSync {
         // Without a record, the image has its turn after `reconcile`.
         guard
             let record: CatalogueImage = await tolerating(
-                "cannot read the catalogue", { try await parts.catalogue.image(digest) }), !record.origins.isEmpty
+                "cannot read the catalogue", { try await dependencies.catalogue.image(digest) }),
+            !record.origins.isEmpty
         else {
             return
         }
@@ -134,19 +139,19 @@ package final class GateSync {
         let sorted = images.sorted { (rank($0.info), $0.info.manifest) < (rank($1.info), $1.info.manifest) }
         await forEach(sorted, width: Self.takeWidth) { await self.take($0) }
         await opener.pulls.refresh()
-        parts.pipeline.post(.describing(false))
-        parts.logger.info(
+        dependencies.fetchQueue.post(.describing(false))
+        dependencies.logger.info(
             "images can be read", metadata: ["images": "\(images.count)", "after": "\(ContinuousClock.now - start)"])
         // Only now is it known which of their blobs other images have.
         await forget(gone, connection)
-        Task { await table.readListings(parts) }
-        guard let cluster = parts.cluster else { return }
+        Task { await table.readListings(dependencies) }
+        guard let cluster = dependencies.cluster else { return }
         await letReadersGoFirst(for: Self.readersFirst)
         await forEach(sorted, width: Self.joinWidth) { await self.shareNow($0) }
-        // The pipeline answers in order, so it has then attached all shared blobs.
-        _ = await parts.pipeline.hasWaitingReaders()
+        // The fetch engine answers in order, so it has then attached all shared blobs.
+        _ = await dependencies.fetchQueue.hasWaitingReaders()
         await cluster.endRestoring()
-        parts.logger.info("stored images are shared", metadata: ["images": "\(images.count)"])
+        dependencies.logger.info("stored images are shared", metadata: ["images": "\(images.count)"])
     }
 
     /// Joining the peers of an image takes about as much processor time as fetching a chunk, so readers that have
@@ -156,7 +161,7 @@ package final class GateSync {
         let end = ContinuousClock.now + limit
         while ContinuousClock.now < end {
             let isTaking: Bool = takingAwaited > 0
-            let snapshot = await parts.pipeline.snapshot()
+            let snapshot = await dependencies.fetchQueue.snapshot()
             await recorder.noteUses(of: table.images(using: snapshot.used))
             guard isTaking || takingAwaited > 0 || snapshot.pendingDemand > 0 else { return }
             // This task is never cancelled.
@@ -182,12 +187,13 @@ package final class GateSync {
     /// Waits briefly until this node is in step with the gate, since data that the gate has must not be fetched again.
     /// A gate that is being replaced is waited for. One that has been away for longer is an error at once.
     package func waitUntilSynced() async throws {
-        let end = ContinuousClock.now + Self.syncPatience
-        while !isSynced || parts.gate.current == nil {
-            if parts.gate.current != nil || isSynced { gateSeen = .now }
-            guard !parts.gate.isRefused, ContinuousClock.now < min(end, gateSeen + Self.syncPatience) else {
-                throw parts.gate.current == nil
-                    ? GateConnection.away : AgentError(.gateTimeout, "not yet synchronized with chunkgate: try again")
+        let end = ContinuousClock.now + Self.syncTimeout
+        while !isSynced || dependencies.gate.current == nil {
+            if dependencies.gate.current != nil || isSynced { gateSeen = .now }
+            guard !dependencies.gate.isRefused, ContinuousClock.now < min(end, gateSeen + Self.syncTimeout) else {
+                throw dependencies.gate.current == nil
+                    ? GateConnection.unavailable
+                    : AgentError(.gateTimeout, "not yet synchronized with chunkgate: try again")
             }
             try await Task.sleep(for: .milliseconds(10))
         }
@@ -225,8 +231,8 @@ package final class GateSync {
             hydrator.start(info.manifest)
         } catch {
             // If the gate was replaced, the next connection brings the image again.
-            guard parts.gate.current === image.connection, await !hasChanged(info) else { return }
-            parts.logger.error(
+            guard dependencies.gate.current === image.connection, await !hasChanged(info) else { return }
+            dependencies.logger.error(
                 "an image of chunkgate cannot be served",
                 metadata: ["manifest": "\(info.manifest)", "mounted": "\(info.mounted)", "error": "\(error)"])
             if isNeeded { await refuse(image) }
@@ -236,7 +242,7 @@ package final class GateSync {
     /// Whether containerd has removed layers of an image since the gate described it. The notice is then on its way.
     private func hasChanged(_ info: GateProtocol.ImageInfo) async -> Bool {
         do throws(AgentError) {
-            return try await parts.gate.find(info.manifest)?.info.blobs.map(\.digest) != info.blobs.map(\.digest)
+            return try await dependencies.gate.find(info.manifest)?.info.blobs.map(\.digest) != info.blobs.map(\.digest)
         } catch { return false }
     }
 
@@ -244,10 +250,10 @@ package final class GateSync {
     /// still copy chunks from the image.
     private func shareNow(_ image: GateClient.Opened) async {
         let digest = image.info.manifest
-        guard parts.gate.current === image.connection, table.states[digest] != nil else { return }
+        guard dependencies.gate.current === image.connection, table.states[digest] != nil else { return }
         do { try await opener.share(try await resolver.storedManifest(digest)) } catch {
             if await hasChanged(image.info) { return }
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "an image is not shared with peers", metadata: ["manifest": "\(digest)", "error": "\(error)"])
         }
     }
@@ -274,20 +280,22 @@ package final class GateSync {
         else { return }
         table.states[image.info.manifest]?.isUnserved = true
         table.states[image.info.manifest]?.names = image.info.blobs.map(\.digest)
-        parts.pipeline.post(.refuse(keys))
+        dependencies.fetchQueue.post(.refuse(keys))
     }
 
     /// The repositories, as `HOST[:PORT]/REPOSITORY`, from which an image on this node may still have to be read. Nil
     /// while that is unknown: chunkgate or the catalogue is unavailable, or layers are being pulled.
     package func incompleteRepositories() async -> Set<String>? {
         guard isSynced, locks.neededLayers.isEmpty,
-            let images = await toleratingAbsence("cannot list chunkgate's images", { try await parts.gate.list() })
+            let images = await toleratingAbsence(
+                "cannot list chunkgate's images", { try await dependencies.gate.list() })
         else { return nil }
         var repositories: Set<String> = []
         for image in images where !image.blobs.allSatisfy(\.fullyCached) {
             if let known = table.states[image.manifest]?.repository { repositories.insert(known.name) }
             do throws(CatalogueError) {
-                repositories.formUnion(try await parts.catalogue.image(image.manifest)?.origins.map(\.repository) ?? [])
+                repositories.formUnion(
+                    try await dependencies.catalogue.image(image.manifest)?.origins.map(\.repository) ?? [])
             } catch {
                 return nil
             }
@@ -300,7 +308,8 @@ package final class GateSync {
     /// The repositories of all images on this node. Nil while that is unknown, as for `incompleteRepositories`.
     package func allRepositories() async -> Set<String>? {
         guard isSynced, locks.neededLayers.isEmpty,
-            let recorded = await tolerating("cannot read the catalogue", { try await parts.catalogue.repositories() })
+            let recorded = await tolerating(
+                "cannot read the catalogue", { try await dependencies.catalogue.repositories() })
         else {
             return nil
         }
@@ -321,8 +330,8 @@ package final class GateSync {
     /// Finds out how to fetch a blob again after a reader missed a chunk of it. The blob was complete when this node
     /// got in step with the gate, so this was not looked up then. The disk has lost data since.
     package func findDescription(of key: BlobKey) async {
-        parts.pipeline.post(.describing(true))
-        defer { parts.pipeline.post(.describing(false)) }
+        dependencies.fetchQueue.post(.describing(true))
+        defer { dependencies.fetchQueue.post(.describing(false)) }
         // One image of each repository is enough.
         var described: Set<String?> = []
         var hasFailed: Bool = false
@@ -334,21 +343,21 @@ package final class GateSync {
                 described.insert(state.repository?.name)
             } catch {
                 if await hasChanged(state.info) { continue }
-                parts.logger.error(
+                dependencies.logger.error(
                     "a damaged image cannot be fetched again",
                     metadata: ["manifest": "\(digest)", "error": "\(error)"])
                 table.states[digest]?.isUnserved = true
                 hasFailed = true
             }
         }
-        if hasFailed, described.isEmpty { parts.pipeline.post(.refuse([key])) }
+        if hasFailed, described.isEmpty { dependencies.fetchQueue.post(.refuse([key])) }
     }
 
     /// Fetches damaged chunks again. Returns those that are repaired.
     func refetch(_ chunks: [Int], blob number: Int, of digest: Digest) async throws -> Set<Int> {
         let (manifest, _) = try await opener.reopen(try await resolver.storedManifest(digest))
         guard number < manifest.keys.count else { return [] }
-        return await parts.pipeline.repair(manifest.keys[number], chunks)
+        return await dependencies.fetchQueue.repair(manifest.keys[number], chunks)
     }
 
     /// Handles an image that has changed for containerd: it was mounted, has other layers, is no longer needed, or is gone.
@@ -373,8 +382,10 @@ package final class GateSync {
                 _ = try await evictor.removeIfUnused(digest)
             }
         } catch {
-            guard let gate = parts.gate.current, gate.number == connection, await !hasChanged(info) else { return }
-            parts.logger.error(
+            guard let gate = dependencies.gate.current, gate.number == connection, await !hasChanged(info) else {
+                return
+            }
+            dependencies.logger.error(
                 "an image used by containers cannot be served",
                 metadata: ["manifest": "\(digest)", "mounted": "\(info.mounted)", "error": "\(error)"])
             if info.mounted { await refuse(GateClient.Opened(info: info, connection: gate)) }
@@ -393,7 +404,7 @@ package final class GateSync {
     }
 
     private func findOrForget(_ digest: Digest) async throws -> GateClient.Opened? {
-        if let found: GateClient.Opened = try await parts.gate.find(digest) { return found }
+        if let found: GateClient.Opened = try await dependencies.gate.find(digest) { return found }
         if table.states[digest] != nil { await evictor.noteReleased(digest) }
         return nil
     }

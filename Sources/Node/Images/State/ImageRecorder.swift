@@ -12,26 +12,26 @@ import Telemetry
 /// Records images in the catalogue, and restores its records from the content store.
 @ImageActor
 package final class ImageRecorder {
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
 
-    nonisolated init(_ parts: ImageDependencies) { self.parts = parts }
+    nonisolated init(_ dependencies: ImageDependencies) { self.dependencies = dependencies }
 
     /// Runs a request whose failure the caller can do without. It is counted and logged, and the result is nil.
     @discardableResult
     func attempt<Value>(_ request: (Catalogue) async throws -> Value) async -> Value? {
-        do { return try await request(parts.catalogue) } catch {
+        do { return try await request(dependencies.catalogue) } catch {
             // A stop of chunkd ends requests to the catalogue too.
             if error is CancellationError || Task.isCancelled { return nil }
-            parts.metrics.catalogueErrors[(error as? CatalogueError)?.reason ?? "io"].increment()
-            parts.logger.error("the catalogue could not be read or written", metadata: ["error": "\(error)"])
+            dependencies.metrics.catalogueErrors[(error as? CatalogueError)?.reason ?? "io"].increment()
+            dependencies.logger.error("the catalogue could not be read or written", metadata: ["error": "\(error)"])
             return nil
         }
     }
 
     /// The last known image of a reference. No registry is asked.
     func knownManifest(of name: String) async -> Digest? {
-        do throws(CatalogueError) { return try await parts.catalogue.manifest(of: name) } catch {
-            parts.metrics.catalogueErrors[error.reason].increment()
+        do throws(CatalogueError) { return try await dependencies.catalogue.manifest(of: name) } catch {
+            dependencies.metrics.catalogueErrors[error.reason].increment()
             return nil
         }
     }
@@ -82,9 +82,9 @@ package final class ImageRecorder {
             }
             let known = try await catalogue.image(manifest.digest) ?? image
             let note = ContentStore.ImageNote(repository: known.repository, references: known.references)
-            let content = parts.content
-            if await parts.disk.run({ content.note(manifest.digest) }) != note {
-                try await parts.disk.run { () throws(SystemError) in
+            let content = dependencies.content
+            if await dependencies.disk.run({ content.note(manifest.digest) }) != note {
+                try await dependencies.disk.run { () throws(SystemError) in
                     try content.restoreDocuments(of: manifest)
                     try content.write(note, manifest.digest)
                 }
@@ -96,7 +96,7 @@ package final class ImageRecorder {
     func addSource(_ repository: String, of layers: [Digest]) async {
         await attempt { try await $0.addSource(repository, of: layers) }
         guard let reference: Reference = try? Reference(repository) else { return }
-        parts.pipeline.post(.layerSources(Dictionary(layers.map { ($0, [reference]) }) { first, _ in first }))
+        dependencies.fetchQueue.post(.layerSources(Dictionary(layers.map { ($0, [reference]) }) { first, _ in first }))
     }
 
     /// The chunks of a model's file have no digests of their own, so no other blob can use them.
@@ -116,9 +116,9 @@ package final class ImageRecorder {
 
     /// Restores what the catalogue has lost of an image, from its stored files. `kept` is what it still has.
     func relearn(_ info: GateProtocol.ImageInfo, _ kept: CatalogueImage?, _ loader: ManifestLoader) async {
-        let content = parts.content
+        let content = dependencies.content
         do {
-            guard let note = await parts.disk.run({ content.note(info.manifest) }) else { return }
+            guard let note = await dependencies.disk.run({ content.note(info.manifest) }) else { return }
             // The first repository is the one that its registry had confirmed, if any was confirmed.
             let noted = [CatalogueOrigin(note.repository, provenAt: WallClock.seconds)] + Self.repositories(of: note)
             let origins: [CatalogueOrigin] = if let kept, !kept.origins.isEmpty { kept.origins } else { noted }
@@ -126,11 +126,13 @@ package final class ImageRecorder {
             var references: [String] = []
             for name in note.references where await knownManifest(of: name) == nil { references.append(name) }
             // This is enough to fetch the documents again, which a power cut may have torn.
-            try await parts.catalogue.record(
+            try await dependencies.catalogue.record(
                 CatalogueImage(
                     manifest: info.manifest, origins: origins, references: references,
                     lastUsed: kept?.lastUsed ?? WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: []))
-            guard let (bytes, config) = await parts.disk.run({ content.documents(of: info.manifest) }) else { return }
+            guard let (bytes, config) = await dependencies.disk.run({ content.documents(of: info.manifest) }) else {
+                return
+            }
             // No registry is asked here, since the readers of all images wait meanwhile.
             let stored = try ResolvedManifest(
                 digest: info.manifest, bytes: bytes, origins: Self.origins(origins), config: config)
@@ -139,20 +141,20 @@ package final class ImageRecorder {
             let blobs = zip(manifest.keys, info.blobs).map { key, blob in
                 CatalogueBlob(key: key, rawSize: blob.rawSize, chunkCount: Int(blob.chunkCount))
             }
-            try await parts.catalogue.record(
+            try await dependencies.catalogue.record(
                 CatalogueImage(
                     manifest: info.manifest, origins: origins, references: references,
                     lastUsed: kept?.lastUsed ?? WallClock.seconds, bootstrapSize: info.bootstrapSize, blobs: blobs))
             for (key, device) in zip(manifest.keys, manifest.devices) where !device.layer.isFile {
-                try await parts.catalogue.addLocations(of: key, device.index.index)
+                try await dependencies.catalogue.addLocations(of: key, device.index.index)
             }
             for key in manifest.keys where manifest.devices.isEmpty {
-                if let bytes = await parts.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
-                    try await parts.catalogue.addLocations(of: key, try ChunkIndex(caibx: bytes))
+                if let bytes = await dependencies.stored(.index, key.index, limit: Limits.maxChunkIndexSize) {
+                    try await dependencies.catalogue.addLocations(of: key, try ChunkIndex(caibx: bytes))
                 }
             }
         } catch {
-            parts.logger.warning(
+            dependencies.logger.warning(
                 "an image could not be restored to the catalogue",
                 metadata: ["manifest": "\(info.manifest)", "error": "\(error)"])
         }

@@ -58,11 +58,11 @@ package final class ImageTable {
     }
 
     /// Reads the listings that are missing. Each is read once, when the first caller needs it.
-    func readListings(_ parts: ImageDependencies) async {
+    func readListings(_ dependencies: ImageDependencies) async {
         for image in Array(states.unlisted) where states.unlisted.contains(image) {
             // An unreadable one is tried again by the next caller.
             await tolerating("cannot read a metadata file") { () async throws -> Void in
-                let listing: ManifestListing? = try await parts.disk.run { [content = parts.content] in
+                let listing: ManifestListing? = try await dependencies.disk.run { [content = dependencies.content] in
                     try content.readListing(of: image)
                 }
                 states.note(listing, of: image)

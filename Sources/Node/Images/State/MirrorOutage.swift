@@ -10,7 +10,7 @@ struct MirrorOutage {
 
     private var ended: ContinuousClock.Instant
     private var lastTick: ContinuousClock.Instant
-    private var seen: [PullBook.Key: ContinuousClock.Instant] = [:]
+    private var seen: [PullSourceTable.Key: ContinuousClock.Instant] = [:]
 
     init(started: ContinuousClock.Instant) {
         ended = started
@@ -25,12 +25,12 @@ struct MirrorOutage {
         lastTick = now
     }
 
-    mutating func note(_ pull: PullBook.Key, at now: ContinuousClock.Instant) {
-        if seen.count < PullBook.maxPulls || seen[pull] != nil { seen[pull] = now }
+    mutating func note(_ pull: PullSourceTable.Key, at now: ContinuousClock.Instant) {
+        if seen.count < PullSourceTable.maxPulls || seen[pull] != nil { seen[pull] = now }
     }
 
     /// Whether a running pull may have bypassed the mirror. `couldBe` says whether it could be a given one.
-    func mayHaveHidden(at now: ContinuousClock.Instant, unless couldBe: (PullBook.Key) -> Bool) -> Bool {
+    func mayHaveHidden(at now: ContinuousClock.Instant, unless couldBe: (PullSourceTable.Key) -> Bool) -> Bool {
         let isRecent: Bool = now - ended < Self.aftermath || now - lastTick >= Self.silence
         return isRecent && !seen.keys.contains(where: couldBe)
     }

@@ -16,41 +16,41 @@ import RegistryClient
 package final class PullSources {
     /// Time in which containerd's own requests bring an image's documents. Docker Hub would count a second download.
     private static let documentsWait: Duration = .seconds(3)
-    private static let lookupPatience: Duration = .seconds(20)
+    private static let lookupTimeout: Duration = .seconds(20)
     private static let maintenanceInterval: Duration = .seconds(10)
     /// Time in which containerd's images are reported: two intervals of `PulledImages`, and a second.
     private static let reportsWait: Duration = .seconds(7)
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let table: ImageTable
     private let recorder: ImageRecorder
     nonisolated let documents: PulledDocuments
-    private var book = PullBook()
+    private var sourceTable = PullSourceTable()
     private var loading: Task<Void, Never>?
     /// The last write to the catalogue. The next one follows it.
     private var saving: Task<Void, Never>?
     private var isUpdateQueued: Bool = false
     private var nextMaintenance: ContinuousClock.Instant = .now
     /// The lookups that are running, or have failed for good.
-    private var lookups: Set<PullBook.Key> = []
+    private var lookups: Set<PullSourceTable.Key> = []
     /// Those that have met an outage. They are repeated at the next maintenance.
-    private var postponed: Set<PullBook.Key> = []
-    private var unconfirmedPulls: [PullBook.Key: RegistryClient] = [:]
+    private var postponed: Set<PullSourceTable.Key> = []
+    private var unconfirmedPulls: [PullSourceTable.Key: RegistryClient] = [:]
     private var outage = MirrorOutage(started: .now)
     private var awaitsReports: Bool
     /// Whether the mirror gives the agent the credentials of pulls.
     package nonisolated let keepsCredentials: Bool
 
     nonisolated init(
-        _ parts: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool,
+        _ dependencies: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool,
         keepsCredentials: Bool
     ) {
         awaitsReports = forContainers
         self.keepsCredentials = keepsCredentials
-        self.parts = parts
+        self.dependencies = dependencies
         self.table = table
         self.recorder = recorder
-        documents = PulledDocuments(parts)
+        documents = PulledDocuments(dependencies)
         guard keepsCredentials else { return }
         Task { @ImageActor [weak self] in
             while self?.outage.tick(at: .now) != nil { try await Task.sleep(for: MirrorOutage.tickInterval) }
@@ -60,22 +60,22 @@ package final class PullSources {
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
     /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
     package func noteMirrored(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
-        if let digest = image.digest { outage.note(PullBook.Key(image.name, digest), at: .now) }
+        if let digest = image.digest { outage.note(PullSourceTable.Key(image.name, digest), at: .now) }
         await note(image, document: document, unconfirmed: unconfirmed)
     }
 
     private func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
         guard let digest = image.digest else { return }
         await load()
-        let key = PullBook.Key(image.name, digest)
+        let key = PullSourceTable.Key(image.name, digest)
         unconfirmedPulls[key] = unconfirmed
         if let document { documents.keep(document) }
-        book.note(key, now: WallClock.seconds)
-        unconfirmedPulls = unconfirmedPulls.filter { book.pulls[$0.key] != nil }
+        sourceTable.note(key, now: WallClock.seconds)
+        unconfirmedPulls = unconfirmedPulls.filter { sourceTable.pulls[$0.key] != nil }
         // This pull may have brought better credentials.
         lookups.remove(key)
         if case .manifest(let manifest)? = document?.document {
-            await recorder.addSource(image.name, of: manifest.layers.prefix(PullBook.maxLayers).map(\.digest))
+            await recorder.addSource(image.name, of: manifest.layers.prefix(PullSourceTable.maxLayers).map(\.digest))
         }
         update()
         await save()
@@ -89,7 +89,7 @@ package final class PullSources {
         }
         guard isNeeded, let digest = image.digest else { return false }
         await load()
-        if book.pulls[PullBook.Key(image.name, digest)]?.isActive != true {
+        if sourceTable.pulls[PullSourceTable.Key(image.name, digest)]?.isActive != true {
             await note(image, document: nil, unconfirmed: nil)
         }
         return true
@@ -99,35 +99,35 @@ package final class PullSources {
     package func mayHaveMissedPull(of chain: Digest) -> Bool {
         keepsCredentials
             && outage.mayHaveHidden(at: .now) { key in
-                book.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
+                sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
             }
     }
 
     /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.
     func awaitReports(if hasIncompleteImages: Bool) {
         guard exchange(&awaitsReports, with: false), hasIncompleteImages else { return }
-        parts.pipeline.post(.describing(true))
+        dependencies.fetchQueue.post(.describing(true))
         Task {
             // This task is never cancelled.
             try? await Task.sleep(for: Self.reportsWait)
-            parts.pipeline.post(.describing(false))
+            dependencies.fetchQueue.post(.describing(false))
         }
     }
 
     /// The client of the image's last pull, if the registry itself has not allowed that pull.
     func unconfirmedClient(of image: Reference) -> RegistryClient? {
-        image.digest.flatMap { unconfirmedPulls[PullBook.Key(image.name, $0)] }
+        image.digest.flatMap { unconfirmedPulls[PullSourceTable.Key(image.name, $0)] }
     }
 
-    /// Tells the pipeline the sources of the layers that are incomplete now. No refusal fails a reader until then.
+    /// Tells the fetch engine the sources of the layers that are incomplete now. No refusal fails a reader until then.
     func update() {
-        guard !isUpdateQueued, loading == nil || book.hasActive else { return }
+        guard !isUpdateQueued, loading == nil || sourceTable.hasActive else { return }
         isUpdateQueued = true
-        parts.pipeline.post(.describing(true))
+        dependencies.fetchQueue.post(.describing(true))
         Task {
             isUpdateQueued = false
             await refresh()
-            parts.pipeline.post(.describing(false))
+            dependencies.fetchQueue.post(.describing(false))
         }
     }
 
@@ -135,15 +135,15 @@ package final class PullSources {
         guard .now >= nextMaintenance else { return }
         nextMaintenance = .now + Self.maintenanceInterval
         await load()
-        guard book.hasActive else { return }
+        guard sourceTable.hasActive else { return }
         lookups.subtract(exchange(&postponed, with: []))
         await refresh()
-        await table.readListings(parts)
+        await table.readListings(dependencies)
         guard table.isComplete else { return }
-        book.expire(now: WallClock.seconds, isOnNode: isOnNode)
-        lookups.formIntersection(book.unresolved)
+        sourceTable.expire(now: WallClock.seconds, isOnNode: isOnNode)
+        lookups.formIntersection(sourceTable.unresolved)
         unconfirmedPulls = unconfirmedPulls.filter { key, _ in
-            book.pulls[key].map { abs(WallClock.seconds - $0.pulledAt) < PullBook.gracePeriod } ?? false
+            sourceTable.pulls[key].map { abs(WallClock.seconds - $0.pulledAt) < PullSourceTable.gracePeriod } ?? false
         }
         await save()
     }
@@ -152,31 +152,32 @@ package final class PullSources {
     func repositories(of names: Set<Digest>) async -> Set<String> {
         guard !names.isEmpty else { return [] }
         await load()
-        await table.readListings(parts)
-        let sources: [Digest: [PullBook.Source]] = book.sources(of: names, isOnNode: isOnNode)
-        return Set(sources.values.joined().map(\.repository) + book.unresolved.map(\.repository))
+        await table.readListings(dependencies)
+        let sources: [Digest: [PullSourceTable.Source]] = sourceTable.sources(of: names, isOnNode: isOnNode)
+        return Set(sources.values.joined().map(\.repository) + sourceTable.unresolved.map(\.repository))
     }
 
     func refresh() async {
         await load()
-        guard book.hasActive else { return }
-        let incomplete: [BlobKey] = await parts.pipeline.incompleteLayers()
+        guard sourceTable.hasActive else { return }
+        let incomplete: [BlobKey] = await dependencies.fetchQueue.incompleteLayers()
         guard !incomplete.isEmpty else { return }
-        for key in book.unresolved where lookups.insert(key).inserted { lookUp(key) }
-        await table.readListings(parts)
+        for key in sourceTable.unresolved where lookups.insert(key).inserted { lookUp(key) }
+        await table.readListings(dependencies)
         guard table.isComplete else { return }
-        let sources: [Digest: [PullBook.Source]] = book.sources(of: Set(incomplete.map(\.blob)), isOnNode: isOnNode)
+        let sources: [Digest: [PullSourceTable.Source]] = sourceTable.sources(
+            of: Set(incomplete.map(\.blob)), isOnNode: isOnNode)
         var pulled: [BlobKey: [PulledBlob]] = [:]
         for key in incomplete { pulled[key] = (sources[key.blob] ?? []).compactMap(Self.blob) }
-        parts.pipeline.post(.pulled(pulled))
+        dependencies.fetchQueue.post(.pulled(pulled))
     }
 
     /// The chain counts, not the layer alone, so that a pull's credentials serve only the snapshots of its own image.
-    private func isOnNode(_ layer: PullBook.Layer) -> Bool {
+    private func isOnNode(_ layer: PullSourceTable.Layer) -> Bool {
         table.states.has(layer.chain.map { .listed(.chain($0)) } ?? .name(layer.name))
     }
 
-    private static func blob(_ source: PullBook.Source) -> PulledBlob? {
+    private static func blob(_ source: PullSourceTable.Source) -> PulledBlob? {
         let stored = Descriptor(mediaType: "", digest: source.layer.digest, size: source.layer.size)
         return (try? Reference(source.repository)).map {
             PulledBlob(stored, compression: source.layer.compression, in: $0)
@@ -186,16 +187,16 @@ package final class PullSources {
     // MARK: - Looking up layers
 
     /// Each lookup has its own task, since another tenant's repository may hang.
-    private func lookUp(_ key: PullBook.Key) {
-        parts.pipeline.post(.describing(true))
+    private func lookUp(_ key: PullSourceTable.Key) {
+        dependencies.fetchQueue.post(.describing(true))
         Task {
-            defer { parts.pipeline.post(.describing(false)) }
+            defer { dependencies.fetchQueue.post(.describing(false)) }
             do {
                 guard let layers = try await layers(of: key) else { return }
-                book.resolve(key.digest, to: layers)
+                sourceTable.resolve(key.digest, to: layers)
             } catch {
                 if (error as? RegistryError)?.isOutage ?? true { postponed.insert(key) }
-                parts.logger.info(
+                dependencies.logger.info(
                     "the layers of a pulled image are not known, so its repository is not a source of them",
                     metadata: ["image": "\(key.repository)@\(key.digest)", "error": "\(error)"])
                 return
@@ -206,12 +207,12 @@ package final class PullSources {
     }
 
     /// Nil if another lookup has found them meanwhile.
-    private func layers(of key: PullBook.Key) async throws -> [PullBook.Layer]? {
+    private func layers(of key: PullSourceTable.Key) async throws -> [PullSourceTable.Layer]? {
         let image: Reference = try Reference(key.repository).byDigest(key.digest)
         if let local = try? await documents.layers(of: image, mayDownload: false) { return local }
         try await Task.sleep(for: Self.documentsWait)
-        guard book.unresolved.contains(key) else { return nil }
-        return try await withTimeout(Self.lookupPatience) { [documents] in
+        guard sourceTable.unresolved.contains(key) else { return nil }
+        return try await withTimeout(Self.lookupTimeout) { [documents] in
             try await documents.layers(of: image, mayDownload: true)
         }
     }
@@ -222,21 +223,26 @@ package final class PullSources {
         loading =
             loading
             ?? Task {
-                let rows: [CataloguePull]? = await recorder.attempt { try await $0.pulls(limit: PullBook.maxPulls) }
-                var pulls: [PullBook.Key: PullBook.Pull] = [:]
-                for row in rows ?? [] {
-                    let layers = row.layers.flatMap { try? OCIJSON.decode([PullBook.Layer].self, from: Array($0.utf8)) }
-                    pulls[row.key] = PullBook.Pull(pulledAt: row.pulledAt, isActive: row.isActive, layers: layers)
+                let rows: [CataloguePull]? = await recorder.attempt {
+                    try await $0.pulls(limit: PullSourceTable.maxPulls)
                 }
-                book = PullBook(pulls)
+                var pulls: [PullSourceTable.Key: PullSourceTable.Pull] = [:]
+                for row in rows ?? [] {
+                    let layers = row.layers.flatMap {
+                        try? OCIJSON.decode([PullSourceTable.Layer].self, from: Array($0.utf8))
+                    }
+                    pulls[row.key] = PullSourceTable.Pull(
+                        pulledAt: row.pulledAt, isActive: row.isActive, layers: layers)
+                }
+                sourceTable = PullSourceTable(pulls)
             }
         await loading?.value
     }
 
     private func save() async {
-        var rows: [PullBook.Key: CataloguePull?] = [:]
-        for key in book.takeChanged() {
-            let row: CataloguePull? = book.pulls[key].map { pull in
+        var rows: [PullSourceTable.Key: CataloguePull?] = [:]
+        for key in sourceTable.takeChanged() {
+            let row: CataloguePull? = sourceTable.pulls[key].map { pull in
                 let layers: [UInt8]? = pull.layers.flatMap { try? OCIJSON.encode($0) }
                 return CataloguePull(
                     key, pulledAt: pull.pulledAt, isActive: pull.isActive,

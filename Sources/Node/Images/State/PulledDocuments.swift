@@ -12,10 +12,10 @@ final class PulledDocuments: Sendable {
     private static let maxDocuments: Int = 256
     private static let maxBytes: Int = 4 << 20
 
-    private let parts: ImageDependencies
+    private let dependencies: ImageDependencies
     private let recent: Mutex<[(digest: Digest, bytes: [UInt8], entries: [Digest])]> = Mutex([])
 
-    init(_ parts: ImageDependencies) { self.parts = parts }
+    init(_ dependencies: ImageDependencies) { self.dependencies = dependencies }
 
     func keep(_ document: FetchedManifest) {
         recent.withLock { recent in
@@ -44,10 +44,10 @@ final class PulledDocuments: Sendable {
     }
 
     /// The layers for this node's platform. Empty if the reference names no image that chunkd could mount.
-    func layers(of image: Reference, mayDownload: Bool) async throws -> [PullBook.Layer] {
+    func layers(of image: Reference, mayDownload: Bool) async throws -> [PullSourceTable.Layer] {
         let found: (descriptor: Descriptor, manifest: Manifest, bytes: [UInt8])
         do {
-            found = try await parts.registry.imageManifest(
+            found = try await dependencies.registry.imageManifest(
                 in: try await document(image, mayDownload), of: image, platform: .current
             ) { (entry) throws(RegistryError) in try await self.document(entry, mayDownload) }
         } catch {
@@ -74,26 +74,29 @@ final class PulledDocuments: Sendable {
 
     private static func layer(
         _ name: Digest, _ stored: Descriptor, chain: Digest? = nil, _ compression: MediaTypes.LayerCompression? = nil
-    ) -> PullBook.Layer {
-        PullBook.Layer(name: name, chain: chain, digest: stored.digest, size: stored.size, compression: compression)
+    ) -> PullSourceTable.Layer {
+        PullSourceTable.Layer(
+            name: name, chain: chain, digest: stored.digest, size: stored.size, compression: compression)
     }
 
     private func document(_ reference: Reference, _ mayDownload: Bool) async throws(RegistryError) -> FetchedManifest {
         var bytes: [UInt8]? = recent.withLock { $0.last { $0.digest == reference.digest }?.bytes }
         if bytes == nil, let digest = reference.digest {
-            bytes = await parts.stored(.manifest, digest, limit: Limits.maxManifestSize)
+            bytes = await dependencies.stored(.manifest, digest, limit: Limits.maxManifestSize)
         }
         if let bytes { return try FetchedManifest(bytes, mediaType: nil) }
         guard mayDownload else { throw Self.absent }
-        let fetched: FetchedManifest = try await parts.registry.manifest(reference)
+        let fetched: FetchedManifest = try await dependencies.registry.manifest(reference)
         keep(fetched)
         return fetched
     }
 
     private func config(_ config: Descriptor, _ image: Reference, _ mayDownload: Bool) async throws -> [UInt8] {
-        if let bytes = await parts.stored(.config, config.digest, limit: OCILimits.maxConfigSize) { return bytes }
+        if let bytes = await dependencies.stored(.config, config.digest, limit: OCILimits.maxConfigSize) {
+            return bytes
+        }
         guard mayDownload else { throw Self.absent }
-        return try await parts.registry.blob(config, of: image, limit: OCILimits.maxConfigSize)
+        return try await dependencies.registry.blob(config, of: image, limit: OCILimits.maxConfigSize)
     }
 
     private static let absent = RegistryError(.notFound, "a document of the image is not on this node")

@@ -122,10 +122,10 @@ package struct DevelopmentAuthority: Sendable {
     private static func write(
         _ template: CertificateTemplate, signer: DevelopmentAuthority?, file: String, in directory: String, force: Bool
     ) throws(PKIError) -> Files {
-        let staging: Workplace = try Workplace(in: directory)
+        let staging: StagingDirectory = try StagingDirectory(in: directory)
         defer { staging.remove() }
         let files: Files = Files(certificate: "\(directory)/\(file).crt", key: "\(directory)/\(file).key")
-        if !force { try Workplace.refuse(existing: [files.certificate, files.key]) }
+        if !force { try StagingDirectory.refuse(existing: [files.certificate, files.key]) }
         let pair: KeyPair
         let certificate: String
         do {

@@ -25,7 +25,7 @@ package struct JoinBundle: Codable, Equatable, Sendable {
         for name: NodeName, by authority: DevelopmentAuthority, validity: DevelopmentAuthority.Validity, seeds: [String]
     ) throws {
         try Self.check(seeds)
-        let staging: Workplace = try Workplace(in: authority.directory)
+        let staging: StagingDirectory = try StagingDirectory(in: authority.directory)
         defer { staging.remove() }
         let files: DevelopmentAuthority.Files = try authority.issue(name, validity: validity, output: staging.path)
         func text(_ path: String) throws -> String { PEM.text(of: try readProcFile(path)) }
@@ -56,7 +56,7 @@ package struct JoinBundle: Codable, Equatable, Sendable {
     /// Checks the identity as chunkd does at its start, and returns the report of the certificate. `directory` takes
     /// temporary files.
     package func verify(in directory: String) throws -> CertificateReport {
-        let staging: Workplace = try Workplace(in: directory)
+        let staging: StagingDirectory = try StagingDirectory(in: directory)
         defer { staging.remove() }
         for (name, text) in [("certificate", certificate), ("key", key), ("ca", ca)] { try staging.write(name, text) }
         func refusal(_ why: String) -> PKIError {

@@ -17,7 +17,7 @@ package enum GossipCodec {
         package var frame: GossipFrame
         /// Number of messages and items that this version does not know, or whose value exceeds a limit. They are
         /// skipped, since the peer may only have forwarded them.
-        package var passedOver: Int
+        package var skipped: Int
     }
 
     /// Encodes a frame. Throws `tooLong` when the frame exceeds `maxFrameBytes`, which no frame of a `Membership` does.
@@ -50,12 +50,12 @@ package enum GossipCodec {
             throw PeerWireError(
                 .tooMany, "gossip frame has \(wire.items.count) items, limit \(MembershipLimits.maxItemsPerFrame)")
         }
-        var decoded = Decoded(frame: GossipFrame(), passedOver: 0)
+        var decoded = Decoded(frame: GossipFrame(), skipped: 0)
         for message in wire.messages {
-            if let known = value(message) { decoded.frame.messages.append(known) } else { decoded.passedOver += 1 }
+            if let known = value(message) { decoded.frame.messages.append(known) } else { decoded.skipped += 1 }
         }
         for item in wire.items {
-            if let known = value(item) { decoded.frame.items.append(known) } else { decoded.passedOver += 1 }
+            if let known = value(item) { decoded.frame.items.append(known) } else { decoded.skipped += 1 }
         }
         return decoded
     }

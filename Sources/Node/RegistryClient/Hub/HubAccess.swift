@@ -25,13 +25,13 @@ final class HubState: Sendable {
     /// The access hashes of single files, by URL. Only callers with a grant get one.
     let secrets: ExpiringCache<Digest> = ExpiringCache(maxBytes: 4 << 20, lifetime: .seconds(3600))
     /// Bounds the requests of the Hub service's clients, which share transfers with readers.
-    let relays = Turns(each: 8, all: 16)
+    let relays = KeyedSemaphore(each: 8, all: 16)
     /// The same for the ranges that are relayed to them.
-    let streams = Turns(each: 16, all: 32)
+    let streams = KeyedSemaphore(each: 16, all: 32)
     /// The same for the few bytes that keep them waiting, which must not queue behind slow ranges.
-    let samples = Turns(each: 16, all: 16)
+    let samples = KeyedSemaphore(each: 16, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
-    let turns: Turns = Turns(each: 1, all: 4)
+    let semaphore: KeyedSemaphore = KeyedSemaphore(each: 1, all: 4)
     let lent = LentTokens()
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)
@@ -62,7 +62,7 @@ struct HubAccess: Sendable {
     /// The Hub counts requests in fixed windows of five minutes.
     static let window: Duration = .seconds(300)
     /// How long one request may wait for rate limits: a busy cluster may use up the next window too.
-    static let patience: Duration = window * 2 + .seconds(30)
+    static let timeout: Duration = window * 2 + .seconds(30)
 
     let endpoint: HubEndpoint
     let reference: Reference
@@ -213,7 +213,7 @@ extension RegistryClient {
     private func performWithinRateLimit(_ call: RegistryCall, sink: TransferSink) async throws(CallFailure)
         -> CallResult
     {
-        let end: ContinuousClock.Instant = Self.retriesEnd ?? .now + HubAccess.patience
+        let end: ContinuousClock.Instant = Self.retriesEnd ?? .now + HubAccess.timeout
         var refusals: Int = 0
         while true {
             do throws(CallFailure) { return try await perform(call, as: nil, sink: sink) } catch {

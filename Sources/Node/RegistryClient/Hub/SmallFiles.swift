@@ -107,7 +107,9 @@ extension RegistryClient {
         let bundle: SmallFileBundle = SmallFileBundle(
             Array(zip(missing.compactMap(\.gitID), missing.map(\.size))), of: name, access: secret?.hex, self)
         let contents: [[UInt8]]
-        do { contents = try await hub.turns.run(name) { try await fetch(missing, bundle, at: commit, access) } } catch {
+        do {
+            contents = try await hub.semaphore.run(name) { try await fetch(missing, bundle, at: commit, access) }
+        } catch {
             throw error as? RegistryError ?? .cancellation
         }
         for (id, bytes) in zip(missing.compactMap(\.gitID), contents) {
@@ -122,7 +124,7 @@ extension RegistryClient {
         guard file.size > 0, let id: String = file.gitID else { return [] }
         let bundle = SmallFileBundle([(id, file.size)], of: name, access: nil, self)
         do {
-            return try await hub.turns.run(SmallFileBundle.key(id, in: name)) {
+            return try await hub.semaphore.run(SmallFileBundle.key(id, in: name)) {
                 if grant.isPublic { return try await fetch([file], bundle, at: grant.commit, access)[0] }
                 if let contents = bundle.cached { return contents[0] }
                 let bytes: [UInt8] = try await download(file, at: grant.commit, access)

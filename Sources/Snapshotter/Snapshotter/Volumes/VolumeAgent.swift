@@ -59,12 +59,12 @@ struct VolumeAgent: Sendable {
     private static let maxMessageBytes: Int = 700
 
     private let socket: ControlSocket
-    private let patience: Duration
+    private let timeout: Duration
 
-    /// - Parameter patience: how long `open` waits for a download.
-    init(path: String, patience: Duration) {
+    /// - Parameter timeout: how long `open` waits for a download.
+    init(path: String, timeout: Duration) {
         socket = ControlSocket(path: path, maxResponseBytes: Self.maxResponseBytes)
-        self.patience = patience
+        self.timeout = timeout
     }
 
     /// Has chunkd check the source's credentials and mount its image. A download that takes too long is reported as a
@@ -74,7 +74,7 @@ struct VolumeAgent: Sendable {
         let received: Monitor<[UInt8]> = Monitor([])
         do {
             let response: ControlSocket.Response = try await socket.post(
-                request, to: "/v1/volumes", until: .now() + TimeAmount(patience)
+                request, to: "/v1/volumes", until: .now() + TimeAmount(timeout)
             ) { part in received.update { $0 += part.readableBytesView } }
             let line: Line? = Line.last(of: response.body)
             if let refusal: Refusal = line?.error { return .failure(Self.error(refusal, source)) }

@@ -13,7 +13,7 @@ final class DistributionNode {
         let asked: Duration
         /// For a range from a peer: its lane in the connection budget, and how long the peer's first byte may take.
         var lane: ConnectionBudget.Lane?
-        var patience: Duration?
+        var timeout: Duration?
         var next: Int
         var firstByte: Duration?
         var bytes = 0
@@ -28,8 +28,8 @@ final class DistributionNode {
     struct Upload {
         let to: Int
         let request: DistributionMessage.Request
-        /// The upload desk's ticket. It is nil until the first chunk is here, so that a waiting request does not take
-        /// the place of an upload.
+        /// The upload admission's ticket. It is nil until the first chunk is here, so that a waiting request does not
+        /// take the place of an upload.
         var ticket: UInt64?
         var next: Int
         /// Number of chunks that were sent and have not arrived.
@@ -51,7 +51,7 @@ final class DistributionNode {
     var selector: PeerSelector
     var index = ContentIndex()
     var introductions = Introductions()
-    var desk = UploadDesk()
+    var admission = UploadAdmission()
     var detector: ReadAheadDetector
     var around: ReadAround
     var resident: [Bool]

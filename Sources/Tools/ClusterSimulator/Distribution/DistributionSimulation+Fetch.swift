@@ -6,7 +6,7 @@ import HTTPTransfer
 /// The asking side. It carries out the scheduler's directives, as the agent's shell does.
 extension DistributionSimulation {
     /// How long a peer may take from one chunk to the next before it counts as stalled.
-    private static let patience = Duration.seconds(5)
+    private static let timeout = Duration.seconds(5)
 
     mutating func perform(_ event: FetchScheduler.Event, at node: DistributionNode) {
         act(node.scheduler.handle(event, now: simulation.now), node)
@@ -41,7 +41,7 @@ extension DistributionSimulation {
                 if let number = numbers[peer] {
                     send(.complaint(chunk: key.chunk), from: node.number, to: number)
                 }
-            case .hasten, .outrun, .released, .makeRoom, .copy: break
+            case .hasten, .outrun, .released, .evict, .copy: break
             }
         }
     }
@@ -57,7 +57,7 @@ extension DistributionSimulation {
             return ask(range, at: node)
         }
         counts.peerRequests += 1
-        range.patience = node.selector.noteStarted(
+        range.timeout = node.selector.noteStarted(
             peer, bytes: plan.stored.count, wait: plan.wait, now: simulation.now)
         let lane = ConnectionBudget.Lane(origin: peer.text, priority: plan.rank <= .relayed ? .onDemand : .prefetch)
         range.lane = lane
@@ -77,7 +77,7 @@ extension DistributionSimulation {
         send(
             .ask(.init(id: plan.id, chunks: plan.chunks, rank: plan.rank, fetch: range.isToFetch, wait: plan.wait)),
             from: node.number, to: range.source)
-        if let patience = range.patience { watch(plan.id, 0, patience, at: node) }
+        if let timeout = range.timeout { watch(plan.id, 0, timeout, at: node) }
     }
 
     /// Removes a range that is over. Its connection is free for the next one.
@@ -92,9 +92,9 @@ extension DistributionSimulation {
         return range
     }
 
-    /// Checks after `patience` whether the range has made progress.
-    private mutating func watch(_ id: UInt64, _ progress: Int, _ patience: Duration, at node: DistributionNode) {
-        schedule(.stall(node: node.number, range: id, progress: progress), at: simulation.now + patience)
+    /// Checks after `timeout` whether the range has made progress.
+    private mutating func watch(_ id: UInt64, _ progress: Int, _ timeout: Duration, at node: DistributionNode) {
+        schedule(.stall(node: node.number, range: id, progress: progress), at: simulation.now + timeout)
     }
 
     mutating func noteStall(_ node: DistributionNode, _ id: UInt64, _ progress: Int) {
@@ -140,7 +140,7 @@ extension DistributionSimulation {
         node.incoming[id] = range
         count(size, from: from, at: node)
         reportProgress(at: node)
-        if from != options.nodes { watch(id, range.progress, Self.patience, at: node) }
+        if from != options.nodes { watch(id, range.progress, Self.timeout, at: node) }
         // This is the gate's check: only the image's own bytes are accepted.
         let isGood = content == Self.content(of: chunk) || options.fault == .unverified
         let wasResident = node.resident[chunk]
@@ -219,7 +219,7 @@ extension DistributionSimulation {
     /// Notes that a peer accepted no connection.
     mutating func noteRefused(_ id: UInt64, at node: DistributionNode) {
         endRequest(id, .failed, content: nil, at: node)
-        end(id, .crowded, at: node)
+        end(id, .peerOverloaded, at: node)
     }
 
     private mutating func noteTime(_ range: DistributionNode.Incoming) {

@@ -16,7 +16,7 @@ extension DistributionSimulation {
             time += pause
             schedule(.again(node: node.number, turn: turn), at: time)
         }
-        schedule(.mounted(node: node.number), at: simulation.now + TrackerSchedule.trackersPatience)
+        schedule(.mounted(node: node.number), at: simulation.now + TrackerSchedule.trackersTimeout)
         schedule(.announce(node: node.number), at: simulation.now + TrackerSchedule.announceInterval)
         seek(node, turn: 0)
     }
@@ -28,7 +28,7 @@ extension DistributionSimulation {
         node.asked = Set(calls.map { call(node, $0) })
         if calls.isEmpty { return beginReading(node) }
         for id in node.asked.sorted() {
-            schedule(.silent(node: node.number, id: id), at: simulation.now + TrackerSchedule.trackerPatience)
+            schedule(.silent(node: node.number, id: id), at: simulation.now + TrackerSchedule.trackerTimeout)
         }
     }
 

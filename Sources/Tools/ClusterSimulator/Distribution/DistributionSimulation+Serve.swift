@@ -35,11 +35,11 @@ extension DistributionSimulation {
         pump(id, at: node)
     }
 
-    /// Whether the upload desk has a slot for an upload whose next chunk is here. If not, the asker is told.
+    /// Whether the upload admission has a slot for an upload whose next chunk is here. If not, the asker is told.
     private mutating func hasSlot(_ id: UInt64, _ upload: DistributionNode.Upload, at node: DistributionNode) -> Bool {
         guard upload.ticket == nil, options.objects == nil else { return true }
         let segment = layout.segment(of: upload.next)
-        switch node.desk.ask(
+        switch node.admission.ask(
             nodes[upload.to].name, wireID, segment: segment, rank: upload.request.rank, now: simulation.now)
         {
         case .busy(let retryAfter, let holders):
@@ -47,7 +47,7 @@ extension DistributionSimulation {
             return false
         case .serve(let ticket):
             node.uploads[id]?.ticket = ticket
-            counts.mostUploads = max(counts.mostUploads, node.desk.active)
+            counts.mostUploads = max(counts.mostUploads, node.admission.active)
             return true
         }
     }
@@ -71,7 +71,7 @@ extension DistributionSimulation {
                 node.uploads[id]?.next += 1
                 node.uploads[id]?.onTheWay += 1
                 node.uploads[id]?.progress += 1
-                if let ticket = node.uploads[id]?.ticket { node.desk.noteSent(ticket, now: simulation.now) }
+                if let ticket = node.uploads[id]?.ticket { node.admission.noteSent(ticket, now: simulation.now) }
                 send(
                     .chunk(id: upload.request.id, chunk: upload.next, content: Self.content(of: upload.next)),
                     from: node.number, to: upload.to, payload: layout.index[upload.next].size)
@@ -103,7 +103,7 @@ extension DistributionSimulation {
     mutating func finish(_ id: UInt64, at node: DistributionNode, _ end: DistributionMessage.End?) {
         guard let upload = node.uploads.removeValue(forKey: id) else { return }
         node.uploadOf[.init(to: upload.to, id: upload.request.id)] = nil
-        if let ticket = upload.ticket { node.desk.finish(ticket) }
+        if let ticket = upload.ticket { node.admission.finish(ticket) }
         noteAnswered(upload.request.id, to: upload.to, at: node)
         if let end { send(.end(id: upload.request.id, end), from: node.number, to: upload.to) }
     }

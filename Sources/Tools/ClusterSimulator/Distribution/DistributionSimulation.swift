@@ -4,8 +4,8 @@ import Gossip
 import PeerNetwork
 
 /// Many cold nodes that mount one image at the same moment and read all of it. They run the agent's own scheduler, peer
-/// selection, content index and upload desk under virtual time. The registry has a limited rate, and some nodes lie.
-/// With `DistributionOptions.objects` they fetch metadata or whole layers instead of chunks.
+/// selection, content index and upload admission under virtual time. The registry has a limited rate, and some nodes
+/// lie. With `DistributionOptions.objects` they fetch metadata or whole layers instead of chunks.
 ///
 /// The checks: only the image's own bytes are accepted, every miss is answered exactly once, no reader sees an error,
 /// and every honest node gets the whole image.

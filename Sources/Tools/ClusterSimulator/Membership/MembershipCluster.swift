@@ -197,7 +197,7 @@ package struct MembershipCluster {
             if isAnswer { canAnswer = nil }
             send(frame, from: number, to: destination, isAnswer: isAnswer)
         case .changed(let member): note(member, at: number)
-        case .sign, .departed, .forgotten, .conflict, .namesake: break
+        case .sign, .departed, .forgotten, .conflict, .nameConflict: break
         }
     }
 

@@ -38,7 +38,7 @@ final class DockerPlugin: Sendable {
     }
 
     /// Limit of the delay of a container's start while chunkd is told of new images.
-    private static let reportPatience: Duration = .seconds(2)
+    private static let reportTimeout: Duration = .seconds(2)
 
     private let pulled: PulledImages
     private let complete: Complete
@@ -81,7 +81,7 @@ final class DockerPlugin: Sendable {
         guard let names = request?.imagesToRead else { return Verdict(message: "the plugin was restarted: try again") }
         // After a failure, the next periodic report has the images, or logs the reason.
         if request?.startsContainer == true {
-            try? await withTimeout(Self.reportPatience) { [pulled] in try await pulled.reportNew() }
+            try? await withTimeout(Self.reportTimeout) { [pulled] in try await pulled.reportNew() }
         }
         let failures = await download(names)
         return Verdict(isAllowed: failures.isEmpty, message: failures.joined(separator: "; "))

@@ -100,7 +100,7 @@ enum ExplainText {
             let rows = blob.holders.map { holder in
                 [
                     holder.node, holder.zone.isEmpty ? "-" : holder.zone, holder.state, Table.ratio(holder.likelihood),
-                    holder.passedOver ?? "",
+                    holder.skipped ?? "",
                 ]
             }
             parts.append(

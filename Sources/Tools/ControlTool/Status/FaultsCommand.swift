@@ -49,7 +49,7 @@ enum FaultsText {
         let table = Table.render(
             header: ["PID", "COMMAND", "CONTAINER", "IMAGE", "CHUNK", "BLOCKED", "STEP", "SOURCE", "FOR", "ASKED"],
             rows: rows, right: [0, 4, 5, 8])
-        return reply.isCut ? table + "\n\nlist truncated: these readers have waited longest" : table
+        return reply.isTruncated ? table + "\n\nlist truncated: these readers have waited longest" : table
     }
 
     private static func source(_ reader: BlockedReader) -> String {

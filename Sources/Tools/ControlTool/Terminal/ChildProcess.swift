@@ -8,7 +8,7 @@ package final class ChildProcess: Sendable {
     private let status = Monitor<Int32?>(nil)
 
     /// Time between SIGTERM and SIGKILL.
-    private static let patience = Duration.seconds(10)
+    private static let timeout = Duration.seconds(10)
 
     private init(pid: pid_t) { self.pid = pid }
 
@@ -50,7 +50,7 @@ package final class ChildProcess: Sendable {
         send(SIGTERM)
         Task {
             // If the sleep is cancelled, SIGKILL comes early. Once the process has ended it has no effect.
-            try? await Task.sleep(for: Self.patience)
+            try? await Task.sleep(for: Self.timeout)
             send(SIGKILL)
         }
     }

@@ -28,8 +28,10 @@ struct FanotifyEngine: Engine {
         directory = StoreDirectory(root: context.options.stateDirectory + "/gate")
     }
 
-    func keep(_ keeper: KeeperClient) throws(SystemError) {
-        for (number, group) in groups.enumerated().reversed() { try keeper.store(KeptName.group(number), group.file) }
+    func keep(_ supervisor: SupervisorClient) throws(SystemError) {
+        for (number, group) in groups.enumerated().reversed() {
+            try supervisor.store(KeptName.group(number), group.file)
+        }
     }
 
     func serve(_ open: OpenBlob) { open.shard.serve(open) }

@@ -15,11 +15,12 @@ enum AbortedConnection {
 
     /// If the kept connection of the device files has ended, makes this start open a new one and revive the mounts. The
     /// supervisor keeps the old one until then, so a start that is interrupted begins here again.
-    static func discard(in kept: inout [String: File], journal: AccessJournal, keeper: KeeperClient) throws(SystemError)
+    static func discard(in kept: inout [String: File], journal: AccessJournal, supervisor: SupervisorClient)
+        throws(SystemError)
     {
         guard let requests = kept[KeptName.requests], FuseChannel.hasEnded(requests) else { return }
         let marker = try File.memory(name: "chunkgate-recovering")
-        try keeper.store(KeptName.recovering, marker)
+        try supervisor.store(KeptName.recovering, marker)
         // The new connection numbers its requests from the start. An old record would answer one with other bytes.
         try journal.erase(shard: DeviceFiles.channelNumber)
         (kept[KeptName.recovering], kept[KeptName.requestsRoot]) = (marker, nil)

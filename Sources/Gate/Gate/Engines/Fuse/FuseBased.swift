@@ -45,7 +45,7 @@ struct FuseServer {
         shards = context.makeShards(context.options.shards)
         router = ReadRouter(counters: context.counters)
         requests = RequestLoop(files, router: router)
-        trees = ImageTrees(router: router, slots: slots, keeper: context.keeper, log: log)
+        trees = ImageTrees(router: router, slots: slots, supervisor: context.supervisor, log: log)
     }
 }
 
@@ -58,9 +58,9 @@ extension FuseBased {
 
     init(_ context: EngineContext) throws(SystemError) { self.init(server: try FuseServer(context)) }
 
-    func keep(_ keeper: KeeperClient) throws(SystemError) {
-        try keeper.store(KeptName.requestsRoot, server.files.root)
-        try keeper.store(KeptName.requests, server.files.channel.requests)
+    func keep(_ supervisor: SupervisorClient) throws(SystemError) {
+        try supervisor.store(KeptName.requestsRoot, server.files.root)
+        try supervisor.store(KeptName.requests, server.files.channel.requests)
     }
 
     // MARK: Blobs

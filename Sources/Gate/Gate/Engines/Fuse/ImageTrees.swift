@@ -10,7 +10,7 @@ import Synchronization
 final class ImageTrees: ReaderLoop {
     private let router: ReadRouter
     private let slots: RequestSlots
-    private let keeper: KeeperClient
+    private let supervisor: SupervisorClient
     private let log: GateLog
 
     private struct Served {
@@ -27,8 +27,8 @@ final class ImageTrees: ReaderLoop {
     }
     private let table = Mutex(Table())
 
-    init(router: ReadRouter, slots: RequestSlots, keeper: KeeperClient, log: GateLog) {
-        (self.router, self.slots, self.keeper, self.log) = (router, slots, keeper, log)
+    init(router: ReadRouter, slots: RequestSlots, supervisor: SupervisorClient, log: GateLog) {
+        (self.router, self.slots, self.supervisor, self.log) = (router, slots, supervisor, log)
     }
 
     // MARK: Mounts
@@ -50,9 +50,9 @@ final class ImageTrees: ReaderLoop {
         table.withLock { $0.served[number] = served }
         do throws(SystemError) {
             if table.withLock({ $0.hasStarted }) { try start(number, served) }
-            // The keeper counts on the file system once it has the requests.
-            try keeper.store(KeptName.treeBootstrap(number), file)
-            try keeper.store(KeptName.tree(number), requests)
+            // The supervisor counts on the file system once it has the requests.
+            try supervisor.store(KeptName.treeBootstrap(number), file)
+            try supervisor.store(KeptName.tree(number), requests)
             try Mount.place(mount, at: image.mountPath)
         } catch {
             forget(number)
@@ -130,7 +130,7 @@ final class ImageTrees: ReaderLoop {
     }
 
     private func drop(_ name: String) {
-        do throws(SystemError) { try keeper.drop(name) } catch {
+        do throws(SystemError) { try supervisor.drop(name) } catch {
             log.log(.warning, "the supervisor holds a file system that no longer exists", ["error": "\(error)"])
         }
     }

@@ -189,7 +189,7 @@ package final class PeerClient: Sendable {
             switch error.code {
             case .noIdentity, .denied, .untrusted, .handshake: return .failure(.refused)
             case .unreachable, .broken, .cancelled: return .failure(.unreachable)
-            case .crowded, .overloaded: return .failure(.busy)
+            case .peerOverloaded, .overloaded: return .failure(.busy)
             case .timeout: return .failure(.timeout)
             case .unexpected: return .failure(.invalidResponse)
             }

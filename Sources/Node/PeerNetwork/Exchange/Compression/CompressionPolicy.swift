@@ -22,9 +22,9 @@ package struct CompressionPolicy: Sendable {
 
     /// The longest that one chunk is expected to wait for a thread, and that all chunks of a response may have waited.
     /// Both are well within the client's timeouts.
-    package static let patience: (chunk: Duration, response: Duration) = (.milliseconds(250), .seconds(3))
+    package static let timeout: (chunk: Duration, response: Duration) = (.milliseconds(250), .seconds(3))
     /// A delta waits so many times longer, since the raw chunk has tens of times its size.
-    private static let deltaPatience: Int = 2
+    private static let deltaTimeout: Int = 2
     /// The part of a chunk's time on the link that compression is expected to save.
     private static let saving: Double = 2.0 / 3
     /// Read-ahead keeps several requests open, so the link stays busy while one waits for as long as this many chunks
@@ -60,8 +60,8 @@ package struct CompressionPolicy: Sendable {
         guard let effort: Effort = effort(for: request, hasBase: hasBase) else { return nil }
         let cost: Duration = .seconds(Double(size) / speed(effort))
         if jobs >= threads {
-            let factor: Int = effort == .delta ? Self.deltaPatience : 1
-            let limit: Duration = min(Self.patience.chunk * factor, Self.patience.response * factor - waited)
+            let factor: Int = effort == .delta ? Self.deltaTimeout : 1
+            let limit: Duration = min(Self.timeout.chunk * factor, Self.timeout.response * factor - waited)
             guard backlog / threads <= min(limit, worthwhileWait(size, request, cost: cost) ?? limit) else {
                 return nil
             }

@@ -30,7 +30,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
 
     /// Bandwidth and slots; its limits can be changed at any time.
     package let uploads: UploadThrottle
-    private let parts: Dependencies
+    private let dependencies: Dependencies
     private let disk: WorkQueue
     private let compressor: ChunkCompressor?
     private let observer: PeerServedObserver
@@ -44,16 +44,16 @@ package final class PeerExchangeServer: PeerRequestHandler {
     package static let idleAfterMount = Duration.seconds(5)
 
     /// Minimum time that an answer waits for a slot, whatever the request says.
-    private static let slotPatience = Duration.seconds(2)
+    private static let slotTimeout = Duration.seconds(2)
 
     /// `disk` reads data that is not in the page cache. Without a `compressor`, all chunks are sent raw.
     /// `spanIDs` makes the ids for the spans of answers within traces.
     package init(
-        _ parts: Dependencies, uploads: UploadThrottle, disk: WorkQueue, compressor: ChunkCompressor? = nil,
+        _ dependencies: Dependencies, uploads: UploadThrottle, disk: WorkQueue, compressor: ChunkCompressor? = nil,
         spanIDs: @escaping @Sendable () -> SpanID = PeerExchangeServer.randomSpanID,
         observer: @escaping PeerServedObserver = { _ in }
     ) {
-        self.parts = parts
+        self.dependencies = dependencies
         self.uploads = uploads
         self.disk = disk
         self.compressor = compressor
@@ -80,10 +80,10 @@ package final class PeerExchangeServer: PeerRequestHandler {
         do throws(PeerCallError) {
             call = try PeerCall(method: request.method, target: request.target, header: request.header)
         } catch {
-            tell(Asked(peer: request.peer, call: nil, began: began), .malformed, error.reason.rawValue)
+            tell(ActiveRequest(peer: request.peer, call: nil, began: began), .malformed, error.reason.rawValue)
             return Self.refusal(error.status, error.reason.rawValue)
         }
-        var asked = Asked(peer: request.peer, call: call, began: began)
+        var asked = ActiveRequest(peer: request.peer, call: call, began: began)
         if case .chunks(var wanted) = call {
             asked.isTraceIgnored = wanted.trace == nil && request.header(TraceContext.field) != nil
             if let asker = wanted.trace {
@@ -98,7 +98,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     }
 
     /// A request that is being answered.
-    private struct Asked {
+    private struct ActiveRequest {
         let peer: NodeName
         var call: PeerCall?
         let began: ContinuousClock.Instant
@@ -106,7 +106,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         var isTraceIgnored = false
     }
 
-    private func respond(to request: PeerRequest, _ call: PeerCall, _ asked: Asked) async -> PeerResponse {
+    private func respond(to request: PeerRequest, _ call: PeerCall, _ asked: ActiveRequest) async -> PeerResponse {
         let verdict = budget.withLock { $0.begin(request.peer, call.kind, now: asked.began - start) }
         guard verdict == .go else {
             tell(asked, .busy, PeerDenial.rate.rawValue)
@@ -115,24 +115,24 @@ package final class PeerExchangeServer: PeerRequestHandler {
         defer { budget.withLock { $0.end(request.peer, call.kind) } }
         switch call {
         case .chunks(let wanted):
-            let answer = await parts.chunks.chunks(wanted, for: request.peer)
+            let answer = await dependencies.chunks.chunks(wanted, for: request.peer)
             return await stream(answer, at: wanted.at, wanted.rank, wanted.wait, asked)
         case .part(let wanted):
-            let answer = await parts.chunks.part(wanted, for: request.peer)
+            let answer = await dependencies.chunks.part(wanted, for: request.peer)
             return await stream(answer, at: 0, wanted.rank, wanted.wait, asked)
         case .residency(let blob, let proof): return await residency(blob, proof, asked)
         case .gossip:
-            let answer = await parts.gossip.gossip(request.body, from: request.peer)
+            let answer = await dependencies.gossip.gossip(request.body, from: request.peer)
             charge(request.peer, bytes: request.body.count + (answer?.count ?? 0))
             return frame(answer, asked)
         case .mount:
-            let answer = await parts.mount.mount(request.body, from: request.peer)
+            let answer = await dependencies.mount.mount(request.body, from: request.peer)
             charge(request.peer, bytes: request.body.count + (answer?.count ?? 0))
             var response = frame(answer, asked)
             response.idleTimeout = TimeAmount(Self.idleAfterMount)
             return response
         case .complaint(let complaint):
-            await parts.complaints.complaint(complaint, from: request.peer)
+            await dependencies.complaints.complaint(complaint, from: request.peer)
             tell(asked, .sent)
             return PeerResponse(204)
         case .report: return await report(asked)
@@ -147,12 +147,12 @@ package final class PeerExchangeServer: PeerRequestHandler {
     package func charge(_ peer: NodeName, bytes: Int) { budget.withLock { $0.charge(peer, bytes) } }
 
     private func stream(
-        _ answer: ChunkAnswer, at chunk: Int, _ rank: PeerRank, _ wait: Duration, _ asked: Asked
+        _ answer: ChunkAnswer, at chunk: Int, _ rank: PeerRank, _ wait: Duration, _ asked: ActiveRequest
     ) async -> PeerResponse {
         switch answer {
         case .found(let found, let residency, let ended):
-            let patience = max(wait, Self.slotPatience)
-            guard let id = await uploads.open(asked.peer, rank, patience: patience) else {
+            let timeout = max(wait, Self.slotTimeout)
+            guard let id = await uploads.open(asked.peer, rank, timeout: timeout) else {
                 ended(false)
                 tell(asked, .busy, "slots")
                 return Self.busy(.seconds(1), [], reason: "slots")
@@ -193,8 +193,8 @@ package final class PeerExchangeServer: PeerRequestHandler {
         return PeerResponse(200, body: .source(stream, length: stream.length))
     }
 
-    private func residency(_ blob: WireID, _ proof: WireID, _ asked: Asked) async -> PeerResponse {
-        guard let known = await parts.chunks.residency(blob: blob, proof: proof, for: asked.peer) else {
+    private func residency(_ blob: WireID, _ proof: WireID, _ asked: ActiveRequest) async -> PeerResponse {
+        guard let known = await dependencies.chunks.residency(blob: blob, proof: proof, for: asked.peer) else {
             tell(asked, .absent)
             return PeerResponse(404)
         }
@@ -207,8 +207,8 @@ package final class PeerExchangeServer: PeerRequestHandler {
             ], body: .bytes(bits))
     }
 
-    private func report(_ asked: Asked) async -> PeerResponse {
-        guard let reports = parts.reports else {
+    private func report(_ asked: ActiveRequest) async -> PeerResponse {
+        guard let reports = dependencies.reports else {
             tell(asked, .absent)
             return Self.refusal(404, PeerCallError.Reason.unknownPath.rawValue)
         }
@@ -221,7 +221,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         return PeerResponse(200, headers: [("Content-Type", "application/octet-stream")], body: .bytes(bytes))
     }
 
-    private func frame(_ bytes: [UInt8]?, _ asked: Asked) -> PeerResponse {
+    private func frame(_ bytes: [UInt8]?, _ asked: ActiveRequest) -> PeerResponse {
         guard let bytes else {
             tell(asked, .malformed, "frame")
             return Self.refusal(400, "frame")
@@ -255,7 +255,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     }
 
     private func tell(
-        _ asked: Asked, _ outcome: PeerServed.Outcome, _ detail: String = "", bytes: UInt64 = 0,
+        _ asked: ActiveRequest, _ outcome: PeerServed.Outcome, _ detail: String = "", bytes: UInt64 = 0,
         wireBytes: UInt64? = nil
     ) {
         var request: ChunkRequest?

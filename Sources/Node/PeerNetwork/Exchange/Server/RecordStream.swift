@@ -45,18 +45,19 @@ final class RecordStream: PeerBodySource {
 
     private let chunks: [ChunkBytes]
     private let request: ChunkRequest
-    private let parts: Dependencies
+    private let dependencies: Dependencies
     private let id: UInt64
     private let onClose: OnClose
     private let state = Mutex(State())
 
     /// Each of `chunks` is one chunk. `id` is a slot of the gate, given back when the stream closes.
     init(
-        _ chunks: [ChunkBytes], of request: ChunkRequest, _ parts: Dependencies, id: UInt64, onClose: @escaping OnClose
+        _ chunks: [ChunkBytes], of request: ChunkRequest, _ dependencies: Dependencies, id: UInt64,
+        onClose: @escaping OnClose
     ) {
         self.chunks = chunks
         self.request = request
-        self.parts = parts
+        self.dependencies = dependencies
         self.id = id
         self.onClose = onClose
     }
@@ -74,7 +75,7 @@ final class RecordStream: PeerBodySource {
                 read(chunks[done], allocator, ready)
                 return .wait
             }
-            let mayGo = parts.gate.ask(id, bytes: min(rest, ChunkStream.sliceBytes)) {
+            let mayGo = dependencies.gate.ask(id, bytes: min(rest, ChunkStream.sliceBytes)) {
                 self.resume(ready) { $0.phase = .granted }
             }
             return mayGo ? take() : .wait
@@ -87,7 +88,7 @@ final class RecordStream: PeerBodySource {
             return (exchange(&state.phase, with: .closed), state.sent, state.wireBytes)
         }
         guard phase != .closed else { return }
-        parts.gate.close(id)
+        dependencies.gate.close(id)
         onClose(phase == .failed ? .unreadable : isComplete ? .sent : .lost, sent, wireBytes)
     }
 
@@ -108,7 +109,7 @@ final class RecordStream: PeerBodySource {
         // The buffers are passed on as their only references, so that writing to them copies nothing.
         if Self.fill(&buffer, with: chunk, clinux_pread_nowait) { return encode(consume buffer, chunk, ready) }
         let begun = Mutex<ByteBuffer?>(consume buffer)
-        parts.disk.post {
+        dependencies.disk.post {
             guard var buffer = begun.withLock({ $0.take() }), Self.fill(&buffer, with: chunk, pread) else {
                 return self.resume(ready) { $0.phase = .failed }
             }
@@ -140,7 +141,7 @@ final class RecordStream: PeerBodySource {
         guard let payload = raw.getSlice(at: Self.headroom, length: raw.readableBytes - Self.overhead) else {
             return resume(ready) { $0.phase = .failed }
         }
-        parts.compressor.compress(
+        dependencies.compressor.compress(
             payload, base: chunk.bases[0], of: request, waited: state.withLock { $0.waited }, headroom: Self.headroom,
             isWanted: { self.state.withLock { $0.phase == .waiting } },
             done: { outcome in

@@ -42,9 +42,9 @@ package final class UploadThrottle: Sendable {
         decide { state in state.scheduler.change(limits, now: now) }
     }
 
-    /// Waits at most `patience` for a slot for an answer to `peer`. Returns nil when there is none or the task is
+    /// Waits at most `timeout` for a slot for an answer to `peer`. Returns nil when there is none or the task is
     /// cancelled. The slot must be given back with `close`.
-    func open(_ peer: NodeName, _ rank: PeerRank, patience: Duration) async -> UInt64? {
+    func open(_ peer: NodeName, _ rank: PeerRank, timeout: Duration) async -> UInt64? {
         let id = state.withLock { state in
             state.nextID += 1
             return state.nextID
@@ -57,7 +57,7 @@ package final class UploadThrottle: Sendable {
                     return opening
                 }
                 guard opening == .queued else { return continuation.resume(returning: opening == .started) }
-                loop.scheduleTask(in: TimeAmount(patience)) { self.giveUp(id) }
+                loop.scheduleTask(in: TimeAmount(timeout)) { self.giveUp(id) }
                 // The handler below may have run before the continuation was stored.
                 if Task.isCancelled { giveUp(id) }
             }

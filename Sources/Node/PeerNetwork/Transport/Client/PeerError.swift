@@ -15,7 +15,7 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
         /// No connection within the connect timeout.
         case unreachable
         /// The peer closed the connection before it sent a byte: too many others connect to it, or it is about to stop.
-        case crowded
+        case peerOverloaded = "crowded"
         /// The handshake failed: the peer refuses our certificate, or is no peer.
         case handshake
         /// Connected, but the answer began too late or came too slowly.
@@ -73,7 +73,7 @@ package struct PeerError: Error, Sendable, CustomStringConvertible {
             case .cancelled: .cancelled
             case .shutDown, .tooManyRequests, .queueTimeout, .outOfMemory: .overloaded
             case .connect, .connectTimeout, .nameResolution, .addressRefused: .unreachable
-            case .tls: tls.hasHeard ? .handshake : .crowded
+            case .tls: tls.hasHeard ? .handshake : .peerOverloaded
             case .certificate: .handshake
             case .firstByteTimeout, .progressTimeout, .totalTimeout: .timeout
             case .connectionReset, .shortBody, .malformedResponse, .proxy, .uploadRead, .other: .broken

@@ -6,7 +6,7 @@ package enum SupportCapture {
     /// A file, or the first bytes of it.
     static func file(_ path: String, limit: Int = SupportCollector.maxBytes) throws -> SupportCollector.Piece {
         let bytes = try readProcFile(path, limit: limit + 1)
-        return SupportCollector.Piece(bytes: Array(bytes.prefix(limit)), isCut: bytes.count > limit)
+        return SupportCollector.Piece(bytes: Array(bytes.prefix(limit)), isTruncated: bytes.count > limit)
     }
 
     /// Several files one after the other, each below its name. The error of an unreadable one stands in its place.
@@ -32,7 +32,7 @@ package enum SupportCapture {
         var runner = ProgramRunner(timeout: .seconds(seconds), maxOutput: limit, keeping: part)
         runner.environment = Program.environment
         let capture: ProgramRunner.Capture = try runner.run([path] + arguments)
-        var piece = SupportCollector.Piece(bytes: capture.output, isCut: capture.isTruncated)
+        var piece = SupportCollector.Piece(bytes: capture.output, isTruncated: capture.isTruncated)
         if capture.isTimedOut {
             piece.error = "\(name) timed out after \(seconds) s"
         } else if capture.status != 0, !capture.isTruncated {

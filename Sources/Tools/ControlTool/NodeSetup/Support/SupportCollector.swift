@@ -11,15 +11,21 @@ package final class SupportCollector {
         var bytes: UInt64 = 0
         var seconds: Double = 0
         /// True if the file had more bytes than the limit.
-        var isCut: Bool?
+        var isTruncated: Bool?
         /// The reason why the file is missing or incomplete.
         package var error: String?
+
+        enum CodingKeys: String, CodingKey {
+            case name, bytes, seconds
+            case isTruncated = "isCut"
+            case error
+        }
     }
 
     /// The captured content of one file.
     package struct Piece: Sendable {
         package var bytes: [UInt8]
-        package var isCut = false
+        package var isTruncated = false
         package var error: String?
     }
 
@@ -55,12 +61,12 @@ package final class SupportCollector {
             var piece = try await Bounded.run(time, body)
             if piece.bytes.count > Self.maxBytes {
                 piece.bytes.removeLast(piece.bytes.count - Self.maxBytes)
-                piece.isCut = true
+                piece.isTruncated = true
             }
             let clean = Redaction.text(piece.bytes)
             try write(name, clean)
             item.bytes = UInt64(clean.count)
-            if piece.isCut { item.isCut = true }
+            if piece.isTruncated { item.isTruncated = true }
             item.error = piece.error.map(Redaction.text)
         } catch { item.error = Redaction.text(ToolError(error).message) }
         item.seconds = (ContinuousClock.now - start) / .seconds(1)

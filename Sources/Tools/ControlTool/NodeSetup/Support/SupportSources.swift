@@ -9,7 +9,7 @@ struct SupportSources: Sendable {
     let settings: AgentSettings
     let journalLines: Int
 
-    /// Maximum number of processes per name. A keeper and its worker are two processes.
+    /// Maximum number of processes per name. A supervisor and its worker are two processes.
     static let maxProcesses = 8
     /// Maximum number of threads per process whose kernel stack is captured.
     static let maxThreads = 128
@@ -125,7 +125,7 @@ struct SupportSources: Sendable {
             guard let entry = MountEntry(line: line) else { return false }
             return entry.isOfImage || line.contains(state)
         }
-        return .init(bytes: Array(lines.map { $0 + "\n" }.joined().utf8), isCut: piece.isCut)
+        return .init(bytes: Array(lines.map { $0 + "\n" }.joined().utf8), isTruncated: piece.isTruncated)
     }
 
     // MARK: - The node

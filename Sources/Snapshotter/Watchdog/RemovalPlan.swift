@@ -1,5 +1,5 @@
 /// What must go from containerd, so that the kubelet pulls incomplete images again. Pure.
-struct Forgetting: Equatable {
+struct RemovalPlan: Equatable {
     struct Container {
         let snapshot: String
         /// False only for one that can never run again.
@@ -15,7 +15,7 @@ struct Forgetting: Equatable {
     var isEmpty: Bool { images.isEmpty && snapshots.isEmpty }
 }
 
-extension Forgetting {
+extension RemovalPlan {
     /// An image in use stays. Its snapshots would, so the kubelet would only pull it again and again.
     /// - Parameters:
     ///   - tops: the top snapshot of each image.

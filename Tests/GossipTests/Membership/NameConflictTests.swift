@@ -2,7 +2,7 @@ import ChunkModel
 import Gossip
 import Testing
 
-@Suite struct NamesakeTests {
+@Suite struct NameConflictTests {
     private func greeting(_ record: NodeRecord, to fixture: inout Fixture) throws -> [Membership.Directive] {
         try fixture.receive([.record(record)], [.syncDigest(root: 1)], from: "own")
     }
@@ -13,8 +13,10 @@ import Testing
         let (own, other) = (fixture.membership.own, try Fixture.record("own", incarnation, boot: boot, address: "b:1"))
         #expect(fixture.membership.isNews(other, from: own.name))
         let directives = try greeting(other, to: &fixture)
-        #expect(directives.contains(.namesake(other)) && directives.items == [.record(own)] && directives.toSign == nil)
-        #expect(try fixture.receive([.record(other)], from: "own") == [.namesake(other)], "an answer is not answered")
+        #expect(
+            directives.contains(.nameConflict(other)) && directives.items == [.record(own)] && directives.toSign == nil)
+        #expect(
+            try fixture.receive([.record(other)], from: "own") == [.nameConflict(other)], "an answer is not answered")
     }
 
     @Test func aNodeThatGreetsItselfFindsNoOther() throws {

@@ -25,7 +25,7 @@ package struct BlobAttachment: Sendable {
 }
 
 /// All blobs that the engine knows, by its own numbers. The engine's thread is the only user.
-struct BlobBook {
+struct FetchBlobTable {
     struct Entry {
         let id: BlobID
         let key: BlobKey

@@ -6,18 +6,18 @@ import PreContent
 ///
 /// As long as it lives the fanotify groups live, so no reader is let through unanswered (docs/internals/kernel.md, laws 3 and 4).
 /// So it ends only when a worker has said that no mount needs them. docs/internals/architecture.md, "Supervisor".
-struct Keeper: ~Copyable {
+struct GateSupervisor: ~Copyable {
     private var kept: KeptFiles
     private var starter: WorkerStarter
-    private var denial: KeeperDenial
+    private var denial: SupervisorDenial
     private var worker: StartedWorker?
     private let stateDirectory: String
-    /// Whether images may be mounted: a worker was ready, or an earlier keeper has left groups.
+    /// Whether images may be mounted: a worker was ready, or an earlier supervisor has left groups.
     private var hasServed: Bool
     /// A signal to stop that came while there was no worker.
     private var signalLeft: Int32?
     private let signals: Signals
-    private var log: KeeperLog
+    private var log: SupervisorLog
 
     init(
         stateDirectory: String, kept: KeptFiles, starter: WorkerStarter, denyAfterMilliseconds: Int,
@@ -27,9 +27,9 @@ struct Keeper: ~Copyable {
         hasServed = !kept.engine.isEmpty
         self.kept = kept
         self.starter = starter
-        denial = KeeperDenial(afterMilliseconds: denyAfterMilliseconds)
+        denial = SupervisorDenial(afterMilliseconds: denyAfterMilliseconds)
         self.signals = signals
-        self.log = KeeperLog(log)
+        self.log = SupervisorLog(log)
         for file in kept.groups + kept.requestChannels.map(\.requests) { Denial.setBlocking(true, file) }
     }
 
@@ -97,7 +97,7 @@ struct Keeper: ~Copyable {
         case SIGHUP:
             starter.takeUpDisk()
             guard let worker else { return }
-            self.worker?.wasAskedToMakeRoom = true
+            self.worker?.wasEvictionRequested = true
             // A worker that has not come up does not handle SIGHUP yet, and maybe never will, so it is killed.
             kill(worker.pid, worker.ownsEvents || kept.engine.isEmpty ? SIGHUP : SIGKILL)
         default:
@@ -105,7 +105,7 @@ struct Keeper: ~Copyable {
                 signalLeft = signal
                 return
             }
-            self.worker?.wasAskedToStop = true
+            self.worker?.wasStopRequested = true
             kill(worker.pid, signal)
         }
     }
@@ -122,10 +122,10 @@ struct Keeper: ~Copyable {
         if worker.hasReleased(status) { return 0 }
         if kept.engine.isEmpty { return 1 }
         let cameUp = worker.cameUp(status)
-        if worker.wasAskedToStop, !cameUp { signalLeft = SIGTERM }
+        if worker.wasStopRequested, !cameUp { signalLeft = SIGTERM }
         denial.workerEnded(wasReady: cameUp, hadGroups: worker.hasGroups)
         let how = status & 0x7F == 0 ? "status \(status >> 8 & 0xFF)" : "signal \(status & 0x7F)"
-        ended(worker.failure.map { "\($0)" } ?? how, cameUp: cameUp, wasReplaced: worker.wasAskedToMakeRoom)
+        ended(worker.failure.map { "\($0)" } ?? how, cameUp: cameUp, wasReplaced: worker.wasEvictionRequested)
         return nil
     }
 
@@ -166,7 +166,7 @@ struct Keeper: ~Copyable {
     private mutating func receive() {
         guard let socket = worker?.socket else { return }
         let message = tolerating("keeper: cannot receive from the worker", expecting: [ECONNRESET, EAGAIN]) {
-            try socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1)
+            try socket.receive(limit: SupervisorProtocol.maxName + 2, maxDescriptors: 1)
         }
         guard let message else {
             // The worker closed its end, or sent a message that is not allowed.
@@ -182,22 +182,22 @@ struct Keeper: ~Copyable {
         let text = String(decoding: message.bytes, as: UTF8.self)
         let name = String(text.dropFirst())
         switch text {
-        case KeeperProtocol.hello: worker?.saidHello = true
-        case KeeperProtocol.ready:
+        case SupervisorProtocol.hello: worker?.saidHello = true
+        case SupervisorProtocol.ready:
             worker?.isReady = true
             hasServed = true
             denial.workerIsReady()
-        case KeeperProtocol.release: worker?.isReleasing = true
+        case SupervisorProtocol.release: worker?.isReleasing = true
         default:
             switch text.first {
             case "S":
                 guard let file = message.descriptors.first, kept.store(name, file) else {
-                    return KeeperProtocol.refused
+                    return SupervisorProtocol.refused
                 }
             case "D": kept.drop(name)
             case "G":
                 let found = kept[name]
-                reply(found == nil ? KeeperProtocol.refused : "F" + name, found, on: socket)
+                reply(found == nil ? SupervisorProtocol.refused : "F" + name, found, on: socket)
                 return nil
             case "A":
                 worker?.hasGroups = true
@@ -208,7 +208,7 @@ struct Keeper: ~Copyable {
             default: return nil
             }
         }
-        return KeeperProtocol.done
+        return SupervisorProtocol.done
     }
 
     private mutating func reply(_ text: String, _ file: File?, on socket: PacketSocket) {
@@ -222,9 +222,9 @@ struct Keeper: ~Copyable {
     }
 }
 
-/// The keeper's log lines. They go through a separate thread, so that a blocked sink cannot hold up the keeper. Their
-/// number is limited, since a node that cannot start its worker tries again and again.
-private struct KeeperLog {
+/// The supervisor's log lines. They go through a separate thread, so that a blocked sink cannot hold up the supervisor.
+/// Their number is limited, since a node that cannot start its worker tries again and again.
+private struct SupervisorLog {
     private let log: GateLog
     private var minute = 0
     private var lines = 0

@@ -1,7 +1,7 @@
 import Logging
 
 /// Logs the failures of something that is tried again and again, once for each reason.
-struct Chore {
+struct FailureLog {
     private let message: Logger.Message
     private let logger: Logger
     private var reason: String?

@@ -4,7 +4,7 @@ import OCISpec
 
 /// The images that containerd has pulled, and from where: docs/internals/formats/catalogue.md, "Pulls". A value; times
 /// are Unix seconds.
-struct PullBook {
+struct PullSourceTable {
     typealias Key = CataloguePull.Key
 
     struct Layer: Codable, Hashable, Sendable {

@@ -2,42 +2,42 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// The worker's side of the keeper. Thread-safe.
-final class KeeperClient: Sendable {
+/// The worker's side of the supervisor. Thread-safe.
+final class SupervisorClient: Sendable {
     private let socket: PacketSocket
-    /// Whether the keeper answers every message; those of earlier releases do not.
+    /// Whether the supervisor answers every message; those of earlier releases do not.
     private let answersAll: Bool
     /// Held from a message to its answer.
     private let turn = Mutex(())
 
-    /// `socket` is the descriptor that the keeper put at `KeeperProtocol.workerDescriptor`.
+    /// `socket` is the descriptor that the supervisor put at `SupervisorProtocol.workerDescriptor`.
     init(socket: PacketSocket, version: Int) throws(SystemError) {
         self.socket = socket
         answersAll = version >= 2
-        try tell(KeeperProtocol.hello)
+        try tell(SupervisorProtocol.hello)
     }
 
-    /// Gives the keeper a descriptor, in place of any with that name. When this returns, the keeper holds it.
+    /// Gives the supervisor a descriptor, in place of any with that name. When this returns, the supervisor holds it.
     func store(_ name: String, _ file: File) throws(SystemError) {
-        precondition(name.utf8.count <= KeeperProtocol.maxName, "descriptor name \(name)")
+        precondition(name.utf8.count <= SupervisorProtocol.maxName, "descriptor name \(name)")
         try tell("S" + name, file)
     }
 
-    /// Makes the keeper close a descriptor.
+    /// Makes the supervisor close a descriptor.
     func drop(_ name: String) throws(SystemError) { try tell("D" + name) }
 
-    /// Tells the keeper that this process is ready. When this returns, the keeper denies no event any more.
-    func sayReady() throws(SystemError) { try tell(KeeperProtocol.ready) }
+    /// Tells the supervisor that this process is ready. When this returns, the supervisor denies no event any more.
+    func sayReady() throws(SystemError) { try tell(SupervisorProtocol.ready) }
 
-    /// Tells the keeper that it may end after this process.
-    func sayRelease() throws(SystemError) { try tell(KeeperProtocol.release) }
+    /// Tells the supervisor that it may end after this process.
+    func sayRelease() throws(SystemError) { try tell(SupervisorProtocol.release) }
 
     private func tell(_ text: String, _ file: File? = nil) throws(SystemError) {
         try turn.withLock { _ throws(SystemError) in
             // A unix socket holds the descriptor from here on, even if one of the two processes dies.
             try socket.send(Array(text.utf8), descriptors: file.map { [$0] } ?? [])
             guard answersAll else { return }
-            guard try receive().bytes == Array(KeeperProtocol.done.utf8) else {
+            guard try receive().bytes == Array(SupervisorProtocol.done.utf8) else {
                 throw SystemError(
                     EMFILE, "keep descriptor", "\(text.dropFirst()): the supervisor has reached its descriptor limit")
             }
@@ -45,13 +45,13 @@ final class KeeperClient: Sendable {
     }
 
     private func receive() throws(SystemError) -> PacketSocket.Message {
-        guard let message = try socket.receive(limit: KeeperProtocol.maxName + 2, maxDescriptors: 1) else {
+        guard let message = try socket.receive(limit: SupervisorProtocol.maxName + 2, maxDescriptors: 1) else {
             throw SystemError(EPIPE, "recvmsg", "the supervisor has exited")
         }
         return message
     }
 
-    /// The descriptor that the keeper holds under a name.
+    /// The descriptor that the supervisor holds under a name.
     func get(_ name: String) throws(SystemError) -> File? {
         try turn.withLock { _ throws(SystemError) in
             try socket.send(Array(("G" + name).utf8))
@@ -59,7 +59,7 @@ final class KeeperClient: Sendable {
         }
     }
 
-    /// All descriptors that the keeper holds, by name.
+    /// All descriptors that the supervisor holds, by name.
     func all() throws(SystemError) -> [String: File] {
         try turn.withLock { _ throws(SystemError) in
             try socket.send(Array("A".utf8))

@@ -4,10 +4,10 @@ import LinuxSystem
 import TestSupport
 import Testing
 
-/// While a partly fetched image is mounted the keeper stays, whatever becomes of its workers and their program: without
-/// it readers would get zeros (docs/internals/kernel.md, law 3).
+/// While a partly fetched image is mounted the supervisor stays, whatever becomes of its workers and their program:
+/// without it readers would get zeros (docs/internals/kernel.md, law 3).
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
-struct KeeperTests {
+struct SupervisorTests {
     let scratch: ScratchDirectory
     let image: GateImage
     let big: [UInt8]
@@ -44,10 +44,10 @@ struct KeeperTests {
         String(decoding: try BytePath("/proc/\(pid)/exe").readLink(), as: UTF8.self)
     }
 
-    @Test(arguments: [SIGHUP, SIGKILL]) func theKeeperHoldsNothingOfWorkersThatAreGone(_ signal: Int32) throws {
+    @Test(arguments: [SIGHUP, SIGKILL]) func theSupervisorHoldsNothingOfWorkersThatAreGone(_ signal: Int32) throws {
         let gate = try RunningGate(scratch, arguments: ["--log-format", "json"])
         defer { gate.killAndUnmount() }
-        /// Counts when worker `number` is ready: until then it gives the keeper descriptors and takes some back.
+        /// Counts when worker `number` is ready: until then it gives the supervisor descriptors and takes some back.
         func descriptors(_ number: Int) throws -> Int {
             let isReady = Wait.until(.seconds(20)) {
                 gate.process.log.split(separator: "\n").count { $0.contains("\"message\":\"ready\"") } == number
@@ -100,7 +100,7 @@ struct KeeperTests {
         try damage.replace(program)
         kill(gate.process.pid, SIGHUP)
         #expect(client.waitClosed())
-        // The keeper's own program, which is on no disk any more.
+        // The supervisor's own program, which is on no disk any more.
         try expectServed(gate, info.path, readers)
         #expect(try executable(of: gate.child()) != program)
         #expect(gate.process.hasLogged("keeper: the program on disk fails to start"))
@@ -115,7 +115,7 @@ struct KeeperTests {
         #expect(try executable(of: gate.child()) == program)
     }
 
-    @Test func withoutDescriptorsForAWorkerTheKeeperWaitsForThem() throws {
+    @Test func withoutDescriptorsForAWorkerTheSupervisorWaitsForThem() throws {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()
@@ -243,7 +243,7 @@ struct KeeperTests {
         client.close()
         #expect(client.waitClosed())
         try expectServed(gate, info.path)
-        // A worker without its keeper is a gate as well.
+        // A worker without its supervisor is a gate as well.
         let worker = try gate.child()
         kill(gate.process.pid, SIGKILL)
         #expect(gate.process.wait(atMost: .seconds(20)) != nil)
@@ -296,7 +296,7 @@ struct KeeperTests {
         gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         var killed: pid_t?
-        // Other moments of the start each time; a keeper that has no groups yet ends with its worker.
+        // Other moments of the start each time; a supervisor that has no groups yet ends with its worker.
         for milliseconds in stride(from: UInt32(0), to: 60, by: 6) {
             if gate.process.wait(atMost: .milliseconds(20)) != nil { gate = try RunningGate(scratch) }
             #expect(Wait.until(.seconds(20)) { (try? gate.child()) != nil || gate.process.poll() != nil })
@@ -331,12 +331,12 @@ struct KeeperTests {
         try waiting.setReceiveTimeout(seconds: 10)
         try retrying("unlink", gate.socket) { unlink(gate.socket) }
         kill(worker, SIGKILL)
-        // The keeper continues a stopped worker, which may have refused the client before it was killed.
+        // The supervisor continues a stopped worker, which may have refused the client before it was killed.
         while try waiting.receive(limit: GateProtocol.maxFrameSize) != nil {}
         try expectServed(gate, info.path)
     }
 
-    @Test func noSignalButSIGKILLEndsTheKeeper() throws {
+    @Test func noSignalButSIGKILLEndsTheSupervisor() throws {
         let gate = try RunningGate(scratch)
         defer { gate.killAndUnmount() }
         let client = try gate.connect()

@@ -2,7 +2,7 @@ import ControlAPI
 import Gossip
 
 /// Other running nodes that have this node's name. It influences no decision. A value: time is an argument.
-struct Namesakes {
+struct NameConflicts {
     private struct Sighting {
         var record: NodeRecord
         var last: Duration

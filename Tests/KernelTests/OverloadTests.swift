@@ -6,7 +6,7 @@ import Testing
 
 /// Programs that ask for more than a container's reads: the others go on.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
-struct CrowdTests {
+struct OverloadTests {
     private static let pageSize = 4096
     let scratch: ScratchDirectory
     let image: GateImage

@@ -7,7 +7,7 @@ import Synchronization
 
 /// The queue in front of `FetchEngine`, and the only way for other threads to reach it. It exists before the engine,
 /// so that the gate client and the cluster can be made first. Thread-safe.
-package final class FetchPipeline: Sendable {
+package final class FetchEventQueue: Sendable {
     /// A message to the thread.
     package enum Input: Sendable {
         case gateUp(GateConnection)
@@ -33,7 +33,7 @@ package final class FetchPipeline: Sendable {
         case undecodable(ChunkKey, of: RangePlan)
         case deltaFailed(ChunkKey, range: UInt64)
         /// The answer to `Notice.diskFull`: whether space was freed.
-        case roomMade(Bool)
+        case evictionEnded(Bool)
         /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an
         /// operator asks for are still fetched.
         case holdHydration(except: Set<UInt64>?)
@@ -72,7 +72,7 @@ package final class FetchPipeline: Sendable {
 
     /// A condition that only the owner of the images can resolve. It answers with an `Input`.
     package enum Notice: Sendable {
-        /// The gate could not write a chunk for lack of space. Answer with `roomMade`.
+        /// The gate could not write a chunk for lack of space. Answer with `evictionEnded`.
         case diskFull
         /// Readers wait for a blob that has no description. Answer with `describe` or `refuse`.
         case undescribed(BlobKey)
@@ -183,7 +183,7 @@ package final class FetchPipeline: Sendable {
     package func hasWaitingReaders() async -> Bool { await ask(otherwise: false) { $0.scheduler.urgentDemand > 0 } }
 
     /// About the bytes that hydration and prefetches have yet to write.
-    package func unwritten() async -> UInt64 { await ask(otherwise: 0) { $0.bulk.unwritten($0.book) } }
+    package func unwritten() async -> UInt64 { await ask(otherwise: 0) { $0.bulk.unwritten($0.blobTable) } }
 
     /// Has the gate store a resident chunk together with the first of these copies that is resident, if it can.
     package func share(_ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation]) async {
@@ -193,10 +193,10 @@ package final class FetchPipeline: Sendable {
     }
 
     /// The handles that readers wait for, and that are not attached.
-    package func awaitedHandles() async -> [UInt32] { await ask(otherwise: []) { $0.book.awaitedHandles } }
+    package func awaitedHandles() async -> [UInt32] { await ask(otherwise: []) { $0.blobTable.awaitedHandles } }
 
     /// The blobs of open images that lack chunks, without the files of models.
-    package func incompleteLayers() async -> [BlobKey] { await ask(otherwise: []) { $0.book.incompleteLayers } }
+    package func incompleteLayers() async -> [BlobKey] { await ask(otherwise: []) { $0.blobTable.incompleteLayers } }
 
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }
@@ -206,7 +206,7 @@ package final class FetchPipeline: Sendable {
 
     /// The gate's handle of a blob on the present connection.
     package func handle(of blob: BlobKey) async -> UInt32? {
-        await ask(otherwise: nil) { engine in engine.book.existing(blob).flatMap { engine.book[$0].handle } }
+        await ask(otherwise: nil) { engine in engine.blobTable.existing(blob).flatMap { engine.blobTable[$0].handle } }
     }
 
     /// The state of chunks that readers wait for, by their addresses on the present connection to the gate.
@@ -264,7 +264,7 @@ package final class FetchPipeline: Sendable {
 
     /// The accesses that were recorded so far.
     package func recorded(_ id: UInt64) async -> Recorded {
-        await ask(otherwise: Recorded()) { $0.recordings.recorded(id, $0.book) }
+        await ask(otherwise: Recorded()) { $0.recordings.recorded(id, $0.blobTable) }
     }
 
     /// Fetches chunks again that have wrong bytes on disk. Returns those that are repaired.

@@ -1,8 +1,8 @@
-/// The messages between keeper and worker: docs/internals/formats/keeper.md.
+/// The messages between supervisor and worker: docs/internals/formats/supervisor.md.
 ///
 /// The two may be of different releases. A message that one side does not know is passed over, so neither may rely on
 /// an answer that an older release does not give.
-enum KeeperProtocol {
+enum SupervisorProtocol {
     /// Descriptor at which the worker finds its end of the pair.
     static let workerDescriptor: Int32 = 3
     /// Set in the worker's environment, to the version of these messages. Version 1 answers nothing but `G` and `A`.
@@ -19,17 +19,17 @@ enum KeeperProtocol {
 
     /// The worker's first message: it will say when it is ready.
     static let hello = "Hello"
-    /// The worker reads events from now on; the keeper leaves the groups alone.
+    /// The worker reads events from now on; the supervisor leaves the groups alone.
     static let ready = "Ready"
-    /// No mount needs the groups any more: when the worker has ended, the keeper may.
+    /// No mount needs the groups any more: when the worker has ended, the supervisor may.
     static let release = "Release"
 
-    /// The keeper's answers: done, or refused.
+    /// The supervisor's answers: done, or refused.
     static let done = "Y"
     static let refused = "N"
 }
 
-/// Names of descriptors the keeper holds. Blobs have theirs from `BlobStore`.
+/// Names of descriptors the supervisor holds. Blobs have theirs from `BlobStore`.
 enum KeptName {
     static let journal = "journal"
     /// Held from the first start without groups until recovery is over. A worker that finds it begins recovery anew.

@@ -2,11 +2,11 @@ import Glibc
 import LinuxSystem
 import PreContent
 
-/// Denies readers that wait while no worker answers them (invariant I4). The keeper uses it.
+/// Denies readers that wait while no worker answers them (invariant I4). The supervisor uses it.
 ///
 /// The only answer is "deny", so an event that is mistaken for another costs a read and never a wrong byte. It runs
-/// only while no worker can read or answer events: docs/internals/formats/keeper.md, "Denial".
-struct KeeperDenial {
+/// only while no worker can read or answer events: docs/internals/formats/supervisor.md, "Denial".
+struct SupervisorDenial {
     /// Milliseconds without a ready worker after which reads are denied.
     private let after: Int
     /// The time since which no worker is ready; nil while one is.

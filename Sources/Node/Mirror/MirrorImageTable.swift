@@ -3,7 +3,7 @@ import OCISpec
 
 /// The OCI images that the mirror knows, and the repositories from which each client has proved that it may pull.
 /// A value type: time is an argument.
-struct MirrorBook {
+struct MirrorImageTable {
     /// An image whose manifest passed through the mirror.
     struct Image {
         let manifest: Digest
@@ -122,7 +122,7 @@ struct MirrorBook {
     func image(named id: WireID) -> Image? { images.values.first { $0.id == id } }
 }
 
-extension MirrorBook.Image {
+extension MirrorImageTable.Image {
     /// The access with which its blobs may be fetched from the registry for a peer. Nil when there is none.
     func access(now: Duration) -> MirrorAccess? { access.flatMap { now < $0.until ? $0.0 : nil } }
 }

@@ -2,7 +2,7 @@ import Glibc
 import LinuxSystem
 
 /// A temporary directory beside the target, so that each file is moved into its place complete.
-struct Workplace {
+struct StagingDirectory {
     let path: String
 
     init(in directory: String) throws(PKIError) {

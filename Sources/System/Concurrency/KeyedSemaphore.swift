@@ -2,7 +2,7 @@ import Synchronization
 
 /// Lets a limited number of tasks run at once, and fewer for each registry, so that a slow one does not stop the others.
 /// All others wait.
-package final class Turns: Sendable {
+package final class KeyedSemaphore: Sendable {
     private let taken = Mutex<[String: Int]>([:])
     private let (each, all): (Int, Int)
     private let news = Signal()

@@ -6,7 +6,7 @@ import Logging
 import Synchronization
 
 /// Has chunkgate keep our ports from other users while chunkd restarts: docs/internals/architecture.md, "Ports".
-final class PortKeeper: Sendable {
+final class PortRetainer: Sendable {
     private let ports: [ServedPort]
     private let gate: GateClient
     private let logger: Logger

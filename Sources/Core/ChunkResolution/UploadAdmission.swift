@@ -5,7 +5,7 @@ import ChunkModel
 /// segment that it wants.
 ///
 /// A value without clock or I/O; one user at a time.
-package struct UploadDesk: Sendable {
+package struct UploadAdmission: Sendable {
     package struct Limits: Sendable, Equatable {
         /// Uploads at once: 32 × a 64 KiB slice = 2 MiB.
         package var uploads = 32

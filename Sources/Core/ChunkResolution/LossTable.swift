@@ -9,7 +9,7 @@ package enum Loss: Equatable, Sendable {
 }
 
 /// The chunks that could not be fetched: one per blob, which stands for the others until it arrives.
-struct LossBook {
+struct LossTable {
     private struct Entry {
         let chunk: Int
         let loss: Loss
