@@ -49,7 +49,7 @@ import Testing
     private func pull(_ image: OCIImage, _ agent: AgentRuntime, _ authorization: String? = nil) async -> Int? {
         let target: String =
             "/v2/\(image.repository.repository)/manifests/\(image.manifest)?ns=\(image.repository.registry)"
-        let call: MirrorCall = MirrorCall(
+        let call: ServerRequest = ServerRequest(
             method: "GET", target: target, fields: authorization.map { [(name: "Authorization", value: $0)] } ?? [])
         return await agent.mirror?.service.respond(to: call).status
     }

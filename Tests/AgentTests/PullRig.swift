@@ -191,7 +191,7 @@ final class PullRig: Sendable {
             name: image.manifest, key: key, layers: layers.map(\.descriptor), missing: digests)
         let shared = await exchange.join([unit], from: source(image.pulled)).pulls[0]
         defer { shared?.end() }
-        let routes = LayerRoutes(pieces: digests.reduce(into: [:]) { $0[$1] = shared })
+        let routes = DownloadContext(pieces: digests.reduce(into: [:]) { $0[$1] = shared })
         try await puller.pull(layers, of: [origin ?? source(image.repository)], with: routes, progress: { _ in })
         #expect(gate.layers.isSuperset(of: layers.map(\.diffID)))
     }

@@ -241,7 +241,7 @@ import Testing
             defer { #expect(!nodes[0].gate.isWriting, "a layer that failed is still being written") }
             await #expect(throws: RegistryError.self) {
                 let layer = Descriptor(mediaType: "", digest: image.digests[1], size: 1000)
-                _ = try await LayerFetcher(nodes[0].registry, pieceTimeout: .milliseconds(300))
+                _ = try await PieceFetcher(nodes[0].registry, pieceTimeout: .milliseconds(300))
                     .piece(0..<1000, of: layer, in: image.repository)
             }
         }

@@ -82,7 +82,7 @@ extension TransferFaultTests {
             var stored = fault == nil ? try StoredLayer(named: "other") : good
             if fault == .damagedPeer { stored.device[4_900_000] ^= 1 }
             let asked = fault == .wrongCredentials ? LayerKey(host: registry.host, layer, sample: []) : key
-            let routes = LayerRoutes(copies: [
+            let routes = DownloadContext(copies: [
                 layer.diffID: [try stored.hold(layer, on: holder, for: node, key: key, asked: asked)]
             ])
             try #require(await PullTests.isKnown(holder, to: node))
@@ -96,7 +96,7 @@ extension TransferFaultTests {
             barrier.isOpen.store(!isDelayed, ordering: .sequentiallyConsistent)
             let source = PieceSource(
                 origin: image.repository,
-                fetcher: LayerFetcher(node.registry, meter: fault == .waitingReader ? nil : barrier.meter),
+                fetcher: PieceFetcher(node.registry, meter: fault == .waitingReader ? nil : barrier.meter),
                 peers: node.cluster,
                 engine: DownloadEngine(maxDelay: .seconds(3600)) { fault == .waitingReader && barrier.isClosed() },
                 priority: .prefetch, stalls: node.puller.stalls, work: node.puller.work)

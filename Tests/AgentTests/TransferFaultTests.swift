@@ -79,7 +79,7 @@ import Testing
                 Requester(RequestCredentials(username: "u", password: $0, isExclusive: true), for: image.repository)
             }
             let source = PieceSource(
-                origin: image.repository, fetcher: LayerFetcher(rig.registry, meter: limit.meter).acting(for: tenant),
+                origin: image.repository, fetcher: PieceFetcher(rig.registry, meter: limit.meter).acting(for: tenant),
                 peers: rig.cluster, engine: DownloadEngine(maxDelay: .seconds(3600)) { reader.isClosed() },
                 priority: .prefetch, stalls: rig.puller.stalls, work: rig.puller.work)
             let job = FilePuller.Job(Self.file(image), FileAccess(secret: nil, repository: image.repository.name))
@@ -143,7 +143,7 @@ import Testing
         try await PullTests().with(1, registry) { rigs in
             let rig: PullRig = rigs[0]
             let source = PieceSource(
-                origin: try Reference(registry: registry.host, repository: "app"), fetcher: LayerFetcher(rig.registry),
+                origin: try Reference(registry: registry.host, repository: "app"), fetcher: PieceFetcher(rig.registry),
                 peers: nil, engine: rig.puller.engine, priority: .preheat, stalls: rig.puller.stalls,
                 work: rig.puller.work)
             let table = PieceTable(Descriptor(mediaType: "", digest: layer, size: 1))

@@ -39,7 +39,7 @@ private final class Transcript: ChannelInboundHandler, Sendable {
     func channelInactive(context: ChannelHandlerContext) { closed.open() }
 }
 
-private final class EndlessBody: MirrorBody {
+private final class EndlessBody: StreamedBody {
     private let released: Latch
 
     init(released: Latch) { self.released = released }
@@ -66,7 +66,7 @@ private final class EndlessBody: MirrorBody {
 
     private static let get: String = "GET / HTTP/1.1\r\n\r\n"
     private static let describeBody: HTTPServer.Respond = { call in
-        MirrorAnswer(200, body: .bytes(Array((call.isBodyDiscarded ? "discarded" : "\(call.body.count)").utf8)))
+        ServerResponse(200, body: .bytes(Array((call.isBodyDiscarded ? "discarded" : "\(call.body.count)").utf8)))
     }
 
     private let group = MultiThreadedEventLoopGroup.singleton
@@ -146,7 +146,7 @@ private final class EndlessBody: MirrorBody {
         policy.flow.stall = .milliseconds(20)
         let released = Latch()
         let server: HTTPServer = try await serve(policy) { _ in
-            MirrorAnswer(200, body: .stream(EndlessBody(released: released), length: 1 << 40))
+            ServerResponse(200, body: .stream(EndlessBody(released: released), length: 1 << 40))
         }
         let client: any Channel = try await send(Self.get, to: server)
         #expect(await released.wait())
@@ -167,7 +167,7 @@ private final class EndlessBody: MirrorBody {
                 _ = await closed.wait()
                 wasCancelled.withLock { $0 = Task.isCancelled }
                 ended.open()
-                return MirrorAnswer(200)
+                return ServerResponse(200)
             })
         let client: any Channel = try await send(Self.get, to: server)
         #expect(await began.wait())

@@ -11,20 +11,20 @@ import Testing
 
 @Suite("The mirror's server") struct MirrorServerTests {
     /// Says back what it was asked, or sends pieces.
-    struct Echo: MirrorResponder {
+    struct Echo: HTTPResponder {
         var pieces: [[UInt8]] = []
         var length: UInt64 = 0
 
-        func respond(to call: MirrorCall) async -> MirrorAnswer {
+        func respond(to call: ServerRequest) async -> ServerResponse {
             guard call.target != "/pieces" else {
-                return MirrorAnswer(200, body: .stream(Pieces(pieces), length: length))
+                return ServerResponse(200, body: .stream(Pieces(pieces), length: length))
             }
             let text = "\(call.method) \(call.target) \(call.field("authorization") ?? "nothing")"
-            return MirrorAnswer(200, headers: [("X-Said", text)], body: .bytes(Array(text.utf8)))
+            return ServerResponse(200, headers: [("X-Said", text)], body: .bytes(Array(text.utf8)))
         }
     }
 
-    final class Pieces: MirrorBody {
+    final class Pieces: StreamedBody {
         private let left: Mutex<[[UInt8]]>
         init(_ pieces: [[UInt8]]) { left = Mutex(pieces.reversed()) }
         func next() async -> ByteBuffer? { left.withLock { $0.popLast() }.map { ByteBuffer(bytes: $0) } }
@@ -83,7 +83,7 @@ import Testing
 
     @Test("of a field that comes twice neither counts")
     func doubledFields() {
-        let call = MirrorCall(
+        let call = ServerRequest(
             method: "GET", target: "/", fields: [("A", "1"), ("a", "2"), ("a", "3"), ("B", "4")])
         #expect(call.field("a") == nil && call.field("b") == "4")
     }

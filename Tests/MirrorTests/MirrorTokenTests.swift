@@ -4,8 +4,8 @@ import Testing
 @testable import Mirror
 
 @Suite struct MirrorTokenTests {
-    private func call(_ target: String = "/token?scope=a", _ fields: [String: String]) -> MirrorCall {
-        MirrorCall(method: "GET", target: target, fields: fields.map { (name: $0.key, value: $0.value) })
+    private func call(_ target: String = "/token?scope=a", _ fields: [String: String]) -> ServerRequest {
+        ServerRequest(method: "GET", target: target, fields: fields.map { (name: $0.key, value: $0.value) })
     }
 
     private func token(_ fields: [String: String]) -> String? {

@@ -317,12 +317,12 @@ struct SampleImage {
         let body = BlobSource.file(descriptor: source.number, offset: 0, length: Int64(image.blob.count))
         #expect(try await client.push(body, digest: image.descriptor.digest, to: reference))
         let target = try File.memory(name: "copy")
-        try await LayerFetcher(client).fetch(image.descriptor, of: reference, into: target)
+        try await PieceFetcher(client).fetch(image.descriptor, of: reference, into: target)
         #expect(try target.contents(limit: 1 << 30) == image.blob)
         // A file that cannot be written is the caller's fault and says so.
         let sealed = try [UInt8]().withUnsafeBytes { try File.sealed(name: "sealed", $0) }
         #expect(
-            await code { try await LayerFetcher(client).fetch(image.descriptor, of: reference, into: sealed) }
+            await code { try await PieceFetcher(client).fetch(image.descriptor, of: reference, into: sealed) }
                 == .localFile)
         // Bytes that are not what the digest says are refused by the registry.
         #expect(

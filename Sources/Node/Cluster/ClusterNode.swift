@@ -83,7 +83,7 @@ package final class ClusterNode: Sendable {
     package let chunks: PeerChunkSource
     package let images: ImageSharing
     package let metadata: MetadataSharing
-    package let transfers: PartTransfers
+    package let transfers: PeerTransfers
     package let partTable: PartTable
     package let deltas: DeltaPlans
     package let leads: RolloutLeads
@@ -155,7 +155,7 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        transfers = PartTransfers(view, client: makeClient(), urgentClient: client)
+        transfers = PeerTransfers(view, client: makeClient(), urgentClient: client)
         partTable = PartTable(view, trackers: trackers)
         let complaints = ChunkComplaints(
             view: view, blobs: blobs, fetchQueue: dependencies.fetchQueue, gate: dependencies.gate)

@@ -84,7 +84,7 @@ package struct ImageService: Sendable {
     package let space: SpaceManager
     package let opener: ImageOpener
     package let challenge: OriginChallenge
-    package let containers: ContainerImages
+    package let containers: PullCoordinator
     package let sync: GateSync
     package let stranded: StrandedImages
     package let auditor: IndexAuditor
@@ -146,7 +146,7 @@ package struct ImageService: Sendable {
             replayer: replayer, pulls: pulls)
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
-        containers = ContainerImages(images, opener, settings.snapshotter)
+        containers = PullCoordinator(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
         stranded = StrandedImages(dependencies, table, space)
     }

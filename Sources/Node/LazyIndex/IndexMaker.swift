@@ -225,7 +225,7 @@ package struct IndexMaker: Sendable {
         if let file = layer.file {
             let download: FileDownload = FileDownload(file, work: work) { range, bypassingCaches in
                 if let inline = layer.inline { return inline }
-                return try await LayerFetcher(registry).piece(
+                return try await PieceFetcher(registry).piece(
                     range, of: layer.descriptor, in: reference, bypassingCaches: bypassingCaches)
             }
             let index: ChunkIndex = try await download.index { progress($1 + UInt64($0.count)) }
@@ -235,7 +235,7 @@ package struct IndexMaker: Sendable {
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW, mode: 0o600)
         // The file is gone when it is closed, however this ends.
         unlink(path)
-        try await LayerFetcher(registry).fetch(layer.descriptor, of: reference, into: file)
+        try await PieceFetcher(registry).fetch(layer.descriptor, of: reference, into: file)
         return try await work.run { try LayerParts(layer, file, progress) }
     }
 

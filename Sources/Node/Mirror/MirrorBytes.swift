@@ -5,7 +5,7 @@ import NIOCore
 import Synchronization
 
 /// A range of a blob, read in slices as they come and as the client takes them.
-final class MirrorBytes: MirrorBody {
+final class MirrorBytes: StreamedBody {
     /// Bytes that are read and sent at once.
     private static let sliceBytes: UInt64 = 256 << 10
 

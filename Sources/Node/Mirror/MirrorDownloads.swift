@@ -142,7 +142,7 @@ extension MirrorService {
         }
         let syncs = Task { try await download.syncAlong(on: disk) }
         defer { syncs.cancel() }
-        let peer: NodeName? = try await LayerFetcher(access.client, meter: dependencies.limit)
+        let peer: NodeName? = try await PieceFetcher(access.client, meter: dependencies.limit)
             .fetch(blob, of: reference, peers: peers, into: download)
         syncs.cancel()
         // The kernel reports a failed write only once.

@@ -21,7 +21,7 @@ package struct MirrorOutages: Sendable {
 extension MirrorService {
     /// Answers with a public manifest from the cluster. Nil if the error is no outage, or no node knows the reference.
     func fallbackAnswer(for reference: Reference, _ access: MirrorAccess, after error: RegistryError) async
-        -> MirrorAnswer?
+        -> ServerResponse?
     {
         guard let found = await dependencies.outages?.manifests.manifest(reference, after: error) else { return nil }
         let image: Reference = reference.byDigest(found.descriptor.digest)

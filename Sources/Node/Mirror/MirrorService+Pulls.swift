@@ -30,7 +30,7 @@ extension MirrorService {
     private static let tagTimeout: Duration = .seconds(10)
 
     /// Asks with HEAD, as containerd would, since Docker Hub counts other requests against its limit.
-    func tag(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> MirrorAnswer {
+    func tag(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> ServerResponse {
         let isResolver: Bool = dependencies.outages?.manifests.resolvesTags == true
         let found: Descriptor
         do throws(RegistryError) { found = try await resolve(tag, access, isPatient: isResolver) } catch {
@@ -51,7 +51,7 @@ extension MirrorService {
         }
         guard isHead else { return await manifest(image, access) }
         count(.manifest, .ok)
-        return MirrorAnswer(
+        return ServerResponse(
             200,
             headers: [
                 ("Content-Type", found.mediaType), ("Docker-Content-Digest", "\(found.digest)"),
@@ -73,18 +73,18 @@ extension MirrorService {
 
     /// Repeats a request that was not sent because of earlier failures. containerd would go on to the registry, which may
     /// be back, and the agent would miss that pull.
-    func retryIfSkipped(_ error: RegistryError, _ request: () async -> MirrorAnswer) async -> MirrorAnswer? {
+    func retryIfSkipped(_ error: RegistryError, _ request: () async -> ServerResponse) async -> ServerResponse? {
         guard error.code == .circuitOpen, !RegistryClient.ignoresCircuit else { return nil }
         return await RegistryClient.$ignoresCircuit.withValue(true) { await request() }
     }
 
-    private func leaveTag() -> MirrorAnswer { refuse(.other, MirrorRefusal.tag.rawValue, status: 404) }
+    private func leaveTag() -> ServerResponse { refuse(.other, MirrorRefusal.tag.rawValue, status: 404) }
 
     /// If the registry fails too, containerd reports one host's error. After a 404 that is the registry's, but 2.x
     /// prefers "not found" to errors of the connection or the token. So the mirror names those itself.
-    private func refuse(tag: Reference, _ error: RegistryError, _ access: MirrorAccess) -> MirrorAnswer {
+    private func refuse(tag: Reference, _ error: RegistryError, _ access: MirrorAccess) -> ServerResponse {
         if [.notFound, .rateLimited, .serverError].contains(error.code) { return leaveTag() }
-        var answer: MirrorAnswer = refuse(.manifest, error, tag, access)
+        var answer: ServerResponse = refuse(.manifest, error, tag, access)
         if error.code == .unauthorized { answer.status = 401 }
         answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)"
         return answer
@@ -106,10 +106,10 @@ extension MirrorService {
     }
 
     /// Nil if the caller has sent credentials, or has none.
-    func askForCredentials(_ access: MirrorAccess) -> MirrorAnswer? {
+    func askForCredentials(_ access: MirrorAccess) -> ServerResponse? {
         guard let challenge = access.challenge else { return nil }
         count(.manifest, .challenged)
-        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "the registry may require credentials")
+        var answer: ServerResponse = Self.error(401, "UNAUTHORIZED", "the registry may require credentials")
         answer.headers.append(("WWW-Authenticate", challenge))
         return answer
     }

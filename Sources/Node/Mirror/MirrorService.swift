@@ -14,7 +14,7 @@ import Telemetry
 ///
 /// The mirror refuses at once what it cannot do, and containerd goes on to the registry. So a pull never fails because
 /// of the mirror.
-final class MirrorService: MirrorResponder {
+final class MirrorService: HTTPResponder {
     struct Dependencies: Sendable {
         let registries: Set<String>
         let accesses: MirrorAccesses
@@ -59,7 +59,7 @@ final class MirrorService: MirrorResponder {
     /// Monotonic time since this service was made.
     var now: Duration { ContinuousClock.now - start }
 
-    func respond(to call: MirrorCall) async -> MirrorAnswer {
+    func respond(to call: ServerRequest) async -> ServerResponse {
         await restoring.withLock { $0 }?.value
         if let token = MirrorToken.answer(to: call) { return token }
         let request: MirrorRequest
@@ -72,7 +72,7 @@ final class MirrorService: MirrorResponder {
         switch request.subject {
         case .base:
             count(.base, .ok)
-            return MirrorAnswer(200, headers: [("Content-Type", "application/json")], body: .bytes(Array("{}".utf8)))
+            return ServerResponse(200, headers: [("Content-Type", "application/json")], body: .bytes(Array("{}".utf8)))
         case .manifest(let reference):
             guard let access = access(reference, call) else { return refuse(.manifest, .denied) }
             if reference.digest == nil { return await tag(reference, access, isHead: request.isHead) }
@@ -84,7 +84,7 @@ final class MirrorService: MirrorResponder {
     }
 
     /// The client's access to the registry. Nil when its credentials have no known form.
-    func access(_ reference: Reference, _ call: MirrorCall, mayBeNode: Bool = true) -> MirrorAccess? {
+    func access(_ reference: Reference, _ call: ServerRequest, mayBeNode: Bool = true) -> MirrorAccess? {
         guard let value = MirrorToken.authorization(of: call) else {
             var access: MirrorAccess = dependencies.accesses.access(
                 reference.registry, showing: nil, mayBeNode: mayBeNode)
@@ -99,7 +99,7 @@ final class MirrorService: MirrorResponder {
     // MARK: - Manifests
 
     /// Gives the manifest from the registry or one of its mirrors. Only a public one can come from the cluster instead.
-    func manifest(_ reference: Reference, _ access: MirrorAccess) async -> MirrorAnswer {
+    func manifest(_ reference: Reference, _ access: MirrorAccess) async -> ServerResponse {
         let found: FetchedManifest
         do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
             if let answer = await fallbackAnswer(for: reference, access, after: error) { return answer }
@@ -117,7 +117,7 @@ final class MirrorService: MirrorResponder {
     /// A client that has the registry's consent has proved its right to the rest of the repository.
     func answer(
         with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess, _ consent: Consent
-    ) async -> MirrorAnswer {
+    ) async -> ServerResponse {
         if consent == .given { imageTable.withLock { $0.grant(access, reference, now: now) } }
         manifests.note(found)
         await notePull(of: reference, found, access, consent)
@@ -126,7 +126,7 @@ final class MirrorService: MirrorResponder {
             await note(manifest, found, reference, access, consent)
         }
         count(.manifest, .ok)
-        return MirrorAnswer(
+        return ServerResponse(
             200,
             headers: [
                 ("Content-Type", found.descriptor.mediaType),
@@ -188,8 +188,8 @@ final class MirrorService: MirrorResponder {
     // MARK: - Blobs
 
     private func blob(
-        _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: MirrorCall, isHead: Bool
-    ) async -> MirrorAnswer {
+        _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: ServerRequest, isHead: Bool
+    ) async -> ServerResponse {
         var image: MirrorImageTable.Image? = imageTable.withLock {
             $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
@@ -216,9 +216,9 @@ final class MirrorService: MirrorResponder {
         let asked = call.field("range").flatMap { RequestedRange($0) }
         guard let range = asked.map({ $0.range(of: size) }) ?? 0..<size else {
             count(.blob, .range)
-            return MirrorAnswer(416, headers: [("Content-Range", "bytes */\(size)")])
+            return ServerResponse(416, headers: [("Content-Range", "bytes */\(size)")])
         }
-        var answer = MirrorAnswer(
+        var answer = ServerResponse(
             asked == nil ? 200 : 206,
             headers: [
                 ("Content-Type", "application/octet-stream"), ("Docker-Content-Digest", digest.description),
@@ -311,7 +311,7 @@ final class MirrorService: MirrorResponder {
 
     func refuse(
         _ kind: MirrorMetrics.Kind, _ error: RegistryError, _ reference: Reference, _ access: MirrorAccess
-    ) -> MirrorAnswer {
+    ) -> ServerResponse {
         switch error.code {
         case .unauthorized:
             imageTable.withLock { $0.revoke(access, reference) }
@@ -331,19 +331,19 @@ final class MirrorService: MirrorResponder {
     }
 
     /// Asks containerd for the pull's credentials. If it has none, it goes on to its next host.
-    private func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> MirrorAnswer {
+    private func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> ServerResponse {
         count(kind, .challenged)
-        var answer: MirrorAnswer = Self.error(401, "UNAUTHORIZED", "\(reference.registry) requires credentials")
+        var answer: ServerResponse = Self.error(401, "UNAUTHORIZED", "\(reference.registry) requires credentials")
         // The registry's name was validated, so it holds no quotes.
         answer.headers.append(("WWW-Authenticate", "Basic realm=\"\(reference.registry)\""))
         return answer
     }
 
-    func refuse(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) -> MirrorAnswer {
+    func refuse(_ kind: MirrorMetrics.Kind, _ outcome: MirrorMetrics.Outcome) -> ServerResponse {
         refuse(kind, outcome.rawValue, status: 404)
     }
 
-    func refuse(_ kind: MirrorMetrics.Kind, _ reason: String, status: Int) -> MirrorAnswer {
+    func refuse(_ kind: MirrorMetrics.Kind, _ reason: String, status: Int) -> ServerResponse {
         dependencies.mirrorMetrics.requests[kind.rawValue, reason].increment()
         return Self.error(status, status == 404 ? "NAME_UNKNOWN" : "UNSUPPORTED", "not from this mirror: \(reason)")
     }
@@ -353,8 +353,8 @@ final class MirrorService: MirrorResponder {
     }
 
     /// The body of an error (distribution spec, "Error codes"); the texts are ours and need no escapes.
-    static func error(_ status: Int, _ code: String, _ message: String) -> MirrorAnswer {
-        MirrorAnswer(
+    static func error(_ status: Int, _ code: String, _ message: String) -> ServerResponse {
+        ServerResponse(
             status, headers: [("Content-Type", "application/json")],
             body: .bytes(Array(#"{"errors":[{"code":"\#(code)","message":"chunkd: \#(message)"}]}"#.utf8)))
     }

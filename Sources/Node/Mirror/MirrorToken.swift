@@ -15,7 +15,7 @@ enum MirrorToken {
     private static let bearer: String = "Bearer "
 
     /// The value of `WWW-Authenticate` for a caller. Nil if it has sent credentials, or said that it has none.
-    static func challenge(for call: MirrorCall) -> String? {
+    static func challenge(for call: ServerRequest) -> String? {
         guard call.field("authorization") == nil, let host = call.field("host"), isPlain(host, besides: ".-:[]") else {
             return nil
         }
@@ -23,18 +23,18 @@ enum MirrorToken {
     }
 
     /// Nil unless the call asks for a token.
-    static func answer(to call: MirrorCall) -> MirrorAnswer? {
+    static func answer(to call: ServerRequest) -> ServerResponse? {
         guard call.method == "GET", call.target.prefix(while: { $0 != "?" }) == path else { return nil }
         let value: String = call.field("authorization") ?? noCredentials
         let token = String(value.dropFirst(basic.count))
         guard value.hasPrefix(basic), isPlain(token, besides: "+/=") else { return nil }
-        return MirrorAnswer(
+        return ServerResponse(
             200, headers: [("Content-Type", "application/json"), ("Cache-Control", "no-store")],
             body: .bytes(Array(#"{"token":"\#(token)"}"#.utf8)))
     }
 
     /// The caller's credentials as a Basic `Authorization`; nil if it has sent none.
-    static func authorization(of call: MirrorCall) -> String? {
+    static func authorization(of call: ServerRequest) -> String? {
         guard let value = call.field("authorization") else { return nil }
         let plain: String = value.hasPrefix(bearer) ? basic + value.dropFirst(bearer.count) : value
         return plain == noCredentials ? nil : plain

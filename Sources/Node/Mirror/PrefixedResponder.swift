@@ -7,12 +7,12 @@ import Telemetry
 
 /// Serves Podman, skopeo and CRI-O by turning their requests into containerd's, so that one set of access rules applies.
 /// All other requests pass through unchanged.
-struct PrefixedResponder: MirrorResponder {
+struct PrefixedResponder: HTTPResponder {
     private let service: MirrorService
 
     init(_ service: MirrorService) { self.service = service }
 
-    func respond(to call: MirrorCall) async -> MirrorAnswer {
+    func respond(to call: ServerRequest) async -> ServerResponse {
         let registries = service.served.withLock { $0 }
         guard let request = PrefixedRequest(method: call.method, target: call.target, registries: registries) else {
             var answer = await service.respond(to: call)
@@ -30,7 +30,7 @@ struct PrefixedResponder: MirrorResponder {
         }
     }
 
-    private func manifest(_ reference: Reference, _ call: MirrorCall) async -> MirrorAnswer {
+    private func manifest(_ reference: Reference, _ call: ServerRequest) async -> ServerResponse {
         if reference.digest != nil { return await forward(call, "manifests", reference) }
         // The node's credentials never resolve a tag: a name is easier to guess than a digest.
         guard let access = service.access(reference, call, mayBeNode: false) else {
@@ -47,19 +47,19 @@ struct PrefixedResponder: MirrorResponder {
         }
     }
 
-    private func forward(_ call: MirrorCall, _ kind: String, _ reference: Reference) async -> MirrorAnswer {
+    private func forward(_ call: ServerRequest, _ kind: String, _ reference: Reference) async -> ServerResponse {
         // These clients send what credentials they have with each request, so they need not be asked.
         let authorization: String = call.field("authorization") ?? MirrorToken.noCredentials
         let fields: [(String, String?)] = [("authorization", authorization), ("range", call.field("range"))]
         return await service.respond(
-            to: MirrorCall(
+            to: ServerRequest(
                 method: call.method,
                 target: "/v2/\(reference.repository)/\(kind)/\(reference.target)?ns=\(reference.registry)",
                 fields: fields.compactMap { name, value in value.map { (name: name, value: $0) } }))
     }
 
     /// Passes on a blob that the mirror cannot store. Nil if the registry does not give it to this caller.
-    private func relay(_ blob: Reference, _ call: MirrorCall) async -> MirrorAnswer? {
+    private func relay(_ blob: Reference, _ call: ServerRequest) async -> ServerResponse? {
         let asked = call.field("range").flatMap { RequestedRange($0) }
         guard let digest = blob.digest, let access = service.access(blob, call),
             let size = try? await access.client.blobSize(digest, of: blob),
@@ -73,7 +73,7 @@ struct PrefixedResponder: MirrorResponder {
             [dependencies = service.dependencies] count in
             dependencies.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
         }
-        return MirrorAnswer(
+        return ServerResponse(
             asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
     }
 }

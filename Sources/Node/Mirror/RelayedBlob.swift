@@ -9,7 +9,7 @@ import RegistryClient
 import Synchronization
 
 /// A range of a blob on its way from the registry to one client, which verifies it. Nothing is stored.
-final class RelayedBlob: MirrorBody {
+final class RelayedBlob: StreamedBody {
     private final class Pipe: Sendable {
         let state = Mutex((bytes: ByteBuffer(), isEnded: false))
         let changed = Signal()

@@ -3,8 +3,8 @@ import NIOPosix
 
 /// A server of HTTP/1.1. Safe from any thread.
 package final class HTTPServer: Sendable {
-    /// See `MirrorResponder`.
-    package typealias Respond = @Sendable (MirrorCall) async -> MirrorAnswer
+    /// See `HTTPResponder`.
+    package typealias Respond = @Sendable (ServerRequest) async -> ServerResponse
 
     /// The listening socket.
     package let channel: any Channel
@@ -45,7 +45,7 @@ package final class HTTPServer: Sendable {
         try await start(
             host: host, port: port, group: group, maxConnections: policy.maxConnections, limits: policy.flow,
             onLoss: onLoss, onShortage: onShortage, prepare: prepare,
-            makeHandler: { MirrorHandler(policy, respond: respond) })
+            makeHandler: { ResponderHandler(policy, respond: respond) })
     }
 
     /// Serves on a bound socket, such as a Unix socket, and takes ownership of the descriptor.
@@ -53,7 +53,8 @@ package final class HTTPServer: Sendable {
         socket: Int32, group: any EventLoopGroup, policy: ResponderPolicy, respond: @escaping Respond
     ) async throws -> HTTPServer {
         let connections = ServerConnections(limit: policy.maxConnections)
-        let bootstrap = bootstrap(group, connections, policy.flow, {}, nil, { MirrorHandler(policy, respond: respond) })
+        let bootstrap = bootstrap(
+            group, connections, policy.flow, {}, nil, { ResponderHandler(policy, respond: respond) })
         return HTTPServer(channel: try await bootstrap.withBoundSocket(socket).get(), connections: connections)
     }
 

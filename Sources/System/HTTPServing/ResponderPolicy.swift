@@ -7,7 +7,7 @@ package struct ResponderPolicy: Sendable {
         /// The connection is closed without a response.
         case disconnect
         /// This is sent at once, and the connection is closed.
-        case refuse(MirrorAnswer)
+        case refuse(ServerResponse)
         /// The responder gets the request without its body.
         case discard
     }

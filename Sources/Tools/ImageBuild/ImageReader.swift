@@ -88,7 +88,7 @@ struct RegistryReader: ImageReader {
     func file(of descriptor: Descriptor, orNew path: String) async throws -> String {
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC)
         _ = try await wrapping(reference) {
-            try await LayerFetcher(client).fetch(descriptor, of: reference, into: file)
+            try await PieceFetcher(client).fetch(descriptor, of: reference, into: file)
         }
         return path
     }

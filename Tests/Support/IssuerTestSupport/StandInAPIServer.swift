@@ -98,7 +98,7 @@ final class StandInAPIServer: Sendable {
         return token
     }
 
-    private static func respond(to request: MirrorCall, _ state: inout State) -> MirrorAnswer {
+    private static func respond(to request: ServerRequest, _ state: inout State) -> ServerResponse {
         guard request.field("authorization") == "Bearer " + state.issuerToken else {
             return .init(status: .unauthorized, text: #"{"message":"Unauthorized"}"#)
         }
@@ -127,7 +127,7 @@ final class StandInAPIServer: Sendable {
         }
     }
 
-    private static func respond(to request: MirrorCall, object: inout Object) -> MirrorAnswer {
+    private static func respond(to request: ServerRequest, object: inout Object) -> ServerResponse {
         if request.method == "PATCH" {
             guard request.field("content-type") == "application/merge-patch+json",
                 let patch: KubernetesAPI.Object = try? JSONDecoder().decode(

@@ -66,7 +66,7 @@ final class StandInCluster: Sendable {
         changes.wake()
     }
 
-    func respond(to request: MirrorCall) async -> MirrorAnswer {
+    func respond(to request: ServerRequest) async -> ServerResponse {
         let path = String(request.target.prefix { $0 != "?" })
         func number(_ name: String) -> Int {
             let pair = request.target.split { "?&".contains($0) }.first { $0.hasPrefix(name + "=") }

@@ -17,7 +17,7 @@ final class GateCore: Sendable {
     let images: ImageAdmin
     let snapshots: SnapshotDirectories
     let snapshotLayers: SnapshotLayers
-    let containerImages: ContainerImages
+    let containerImages: PullCoordinator
     let layers: LayerAdmin
     let ports: KeptPorts
     /// Opens, mounts, unmounts, verifies and removes images, for chunkd and for chunksnap.
@@ -68,7 +68,7 @@ final class GateCore: Sendable {
         ports = KeptPorts(supervisor: supervisor)
         let skeletons = Skeletons(store: store, trash: snapshots.trash, counters: counters, log: log)
         snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
-        containerImages = ContainerImages(
+        containerImages = PullCoordinator(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
     }
 

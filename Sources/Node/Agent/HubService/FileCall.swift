@@ -15,7 +15,7 @@ struct FileCall: Sendable {
     /// They resume at the target of a redirect, so a branch that moves does not give them parts of two files.
     private static let redirectedAgents: [String] = ["Wget/", "aria2/"]
 
-    let call: MirrorCall
+    let call: ServerRequest
     let grant: HubGrant
     let relay: HubRelay
     let conditions: HubConditions
@@ -23,7 +23,7 @@ struct FileCall: Sendable {
     private let isLinked: Bool
     private let etag: String
 
-    init(_ call: MirrorCall, grant: HubGrant, relay: HubRelay, isLinked: Bool) {
+    init(_ call: ServerRequest, grant: HubGrant, relay: HubRelay, isLinked: Bool) {
         self.call = call
         self.grant = grant
         self.relay = relay

@@ -8,7 +8,7 @@ import Synchronization
 ///
 /// The last bytes that have arrived are held back. While nothing arrives, they are sent one by one, which keeps the
 /// client waiting. The very last one is sent only when all bytes are known to be right.
-final class FileBody: MirrorBody {
+final class FileBody: StreamedBody {
     private struct State {
         var held: [UInt8] = []
         var isConfirmed: Bool = false
@@ -76,7 +76,7 @@ final class FileBody: MirrorBody {
 
 /// A range that is passed on as it arrives from the origin. It counts against an allowance, since a slow client leaves
 /// all of it in memory.
-final class RelayedBody: MirrorBody {
+final class RelayedBody: StreamedBody {
     private final class Inbox: Sendable {
         let state: Mutex<(bytes: [UInt8], failure: (any Error)?)> = Mutex(([], nil))
         let news = Signal()
@@ -127,7 +127,7 @@ final class RelayedBody: MirrorBody {
 }
 
 /// A response in memory, which counts against an allowance until its client has taken it or left.
-final class MemoryBody: MirrorBody {
+final class MemoryBody: StreamedBody {
     private let bytes: [UInt8]
     private let share: MemoryShare
     private let sent: Mutex<Int> = Mutex(0)

@@ -10,7 +10,7 @@ import OCISpec
 import RegistryClient
 
 /// Answers the Hub's own clients: docs/internals/formats/hub.md, "The service".
-struct HubResponder: MirrorResponder {
+struct HubResponder: HTTPResponder {
     private typealias Headers = [(name: String, value: String)]
 
     /// How long a small range waits for the node's copy before it is relayed.
@@ -27,7 +27,7 @@ struct HubResponder: MirrorResponder {
 
     init(_ images: ImageService) { (self.images, clients) = (images, LocalClients(disk: images.dependencies.disk)) }
 
-    func respond(to call: MirrorCall) async -> MirrorAnswer {
+    func respond(to call: ServerRequest) async -> ServerResponse {
         guard await clients.admits(call.addresses) else {
             return Self.refusal(
                 403, "only its own node's pods are served, and \(call.addresses.client ?? "this") is none")
@@ -60,7 +60,7 @@ struct HubResponder: MirrorResponder {
         }
     }
 
-    private func answer(_ reply: HubReply, to call: MirrorCall) -> MirrorAnswer {
+    private func answer(_ reply: HubReply, to call: ServerRequest) -> ServerResponse {
         var headers: Headers = reply.headers
         if let query: String = reply.nextPage {
             let path: Substring = call.target.prefix { $0 != "?" }
@@ -70,26 +70,26 @@ struct HubResponder: MirrorResponder {
             headers.append(("Link", "<\(next)>; rel=\"next\""))
         }
         guard let body = MemoryBody(reply.body, memory) else { return Self.busy }
-        return MirrorAnswer(reply.status, headers: headers, body: .stream(body, length: UInt64(reply.body.count)))
+        return ServerResponse(reply.status, headers: headers, body: .stream(body, length: UInt64(reply.body.count)))
     }
 
-    private func answer(_ request: FileCall) async throws -> MirrorAnswer {
+    private func answer(_ request: FileCall) async throws -> ServerResponse {
         let file: HubFile = request.grant.file
         if request.needsLink {
             let target: String = request.relay.link(to: request.grant).description
-            return MirrorAnswer(307, headers: request.identity + request.linked + [("Location", target)])
+            return ServerResponse(307, headers: request.identity + request.linked + [("Location", target)])
         }
-        if let status: Int = request.conditions.status { return MirrorAnswer(status, headers: request.identity) }
+        if let status: Int = request.conditions.status { return ServerResponse(status, headers: request.identity) }
         if request.isHead {
-            return MirrorAnswer(200, headers: request.headers + [("Content-Length", "\(file.size)")])
+            return ServerResponse(200, headers: request.headers + [("Content-Length", "\(file.size)")])
         }
         if request.range == .beyondEnd {
-            return MirrorAnswer(416, headers: request.identity + [("Content-Range", "bytes */\(file.size)")])
+            return ServerResponse(416, headers: request.identity + [("Content-Range", "bytes */\(file.size)")])
         }
-        if file.size == 0 { return MirrorAnswer(200, headers: request.headers) }
+        if file.size == 0 { return ServerResponse(200, headers: request.headers) }
         do {
-            guard let body: any MirrorBody = try await body(request) else { return Self.busy }
-            return MirrorAnswer(
+            guard let body: any StreamedBody = try await body(request) else { return Self.busy }
+            return ServerResponse(
                 request.status, headers: request.headers, body: .stream(body, length: UInt64(request.bytes.count)))
         } catch let error as WrongBytesSent {
             log(error, request.call)
@@ -99,7 +99,7 @@ struct HubResponder: MirrorResponder {
     }
 
     /// Nil if too much is waiting in memory.
-    private func body(_ request: FileCall) async throws -> (any MirrorBody)? {
+    private func body(_ request: FileCall) async throws -> (any StreamedBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
         guard request.grant.file.digest != nil else {
             let end: ContinuousClock.Instant = .now + Self.memoryTimeout
@@ -141,7 +141,7 @@ struct HubResponder: MirrorResponder {
         return try await FileBody(begin(), onFailure: onFailure)
     }
 
-    private func log(_ error: any Error, _ call: MirrorCall) {
+    private func log(_ error: any Error, _ call: ServerRequest) {
         let target: String = HubLink(call.target)?.target ?? call.target
         images.dependencies.logger.warning(
             "a request to the Hub service failed",
@@ -151,11 +151,11 @@ struct HubResponder: MirrorResponder {
             ])
     }
 
-    private static var busy: MirrorAnswer { refusal(429, "too many responses are waiting") }
+    private static var busy: ServerResponse { refusal(429, "too many responses are waiting") }
 
-    private static func failure(_ error: any Error) -> MirrorAnswer {
+    private static func failure(_ error: any Error) -> ServerResponse {
         if let error = error as? RegistryError, error.code == .rateLimited {
-            var answer: MirrorAnswer = refusal(429, "the Hub's rate limit is reached")
+            var answer: ServerResponse = refusal(429, "the Hub's rate limit is reached")
             if let seconds: Int64 = error.retryAfter?.components.seconds {
                 answer.headers += [("Retry-After", "\(seconds)"), ("RateLimit", "\"api\";r=0;t=\(seconds)")]
             }
@@ -169,11 +169,11 @@ struct HubResponder: MirrorResponder {
     }
 
     /// In the Hub's form, which its clients print.
-    private static func refusal(_ status: Int, _ reason: String) -> MirrorAnswer {
+    private static func refusal(_ status: Int, _ reason: String) -> ServerResponse {
         let text = String(
             decoding: "chunkd: \(reason)".utf8.prefix(1024).map { (32..<127).contains($0) ? $0 : 63 }, as: UTF8.self)
         let body: [UInt8] = (try? JSONEncoder().encode(["error": text])).map(Array.init) ?? []
-        return MirrorAnswer(
+        return ServerResponse(
             status, headers: [("Content-Type", "application/json"), ("X-Error-Message", text)], body: .bytes(body))
     }
 }

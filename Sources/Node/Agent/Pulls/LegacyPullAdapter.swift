@@ -8,17 +8,17 @@ final class LegacyPullAdapter: Sendable {
     /// Limit of requests that wait. Each holds a connection, and chunkctl needs some of the 32.
     private static let maxWaiting: Int = 16
 
-    private let puller: ContainerPuller
+    private let puller: PullHandler
     private let waiting: Atomic<Int> = Atomic(0)
 
-    init(_ puller: ContainerPuller) { self.puller = puller }
+    init(_ puller: PullHandler) { self.puller = puller }
 
     func pull(_ old: ContainerImageRequest) async throws -> ContainerImageReply {
         let request: ContainerPullRequest = ContainerPullRequest(
             manifestDigest: old.manifestDigest, reference: old.reference, firstLayer: old.firstLayer, chain: old.chain)
         let isOverloaded: Bool = waiting.add(1, ordering: .relaxed).newValue > Self.maxWaiting
         defer { waiting.subtract(1, ordering: .relaxed) }
-        let wait: ContainerPuller.Wait = { elapsed in !isOverloaded && elapsed < ContainerPuller.progressInterval }
+        let wait: PullHandler.Wait = { elapsed in !isOverloaded && elapsed < PullHandler.progressInterval }
         guard let result = try await puller.pull(request, wait: old.repeats == true ? wait : nil) else {
             throw ControlError(.stillPulling, "the layers of \(request.reference) are being pulled")
         }

@@ -12,7 +12,7 @@ import Settings
 
 /// Routes each call of the control socket to the type that performs it. Thread-safe.
 package final class AgentService: ControlService {
-    let puller: ContainerPuller
+    let puller: PullHandler
     let bandwidth: BandwidthLimits
     let status: NodeStatus
     let clusterStatus: ClusterStatus
@@ -43,7 +43,7 @@ package final class AgentService: ControlService {
             node.gate, node.fetchQueue, node.metrics.events
         )
         let mirrored: [String] = settings.mirror.enabled ? settings.mirror.registries : []
-        puller = ContainerPuller(
+        puller = PullHandler(
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
             mirrored: mirrored, metrics: node.metrics, logger: node.logger)
         legacyPulls = LegacyPullAdapter(puller)

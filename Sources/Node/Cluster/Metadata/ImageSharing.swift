@@ -18,7 +18,7 @@ package final class ImageSharing: Sendable {
     /// Images that are shared, or are about to be.
     private let images: Mutex<SharedImages> = Mutex(SharedImages())
     private let view: ClusterView
-    private let transfers: PartTransfers
+    private let transfers: PeerTransfers
     private let trackers: Trackers
     private let blobs: SharedBlobs
     private let partTable: PartTable
@@ -27,7 +27,7 @@ package final class ImageSharing: Sendable {
     private let waiting: WaitingRoom
 
     init(
-        _ view: ClusterView, transfers: PartTransfers, trackers: Trackers, blobs: SharedBlobs, partTable: PartTable,
+        _ view: ClusterView, transfers: PeerTransfers, trackers: Trackers, blobs: SharedBlobs, partTable: PartTable,
         complaints: ChunkComplaints,
         metadata: MetadataSharing, waiting: WaitingRoom
     ) {

@@ -18,7 +18,7 @@ extension LayerPuller {
     /// Nil if none of the copies could be used, so that the layer has to be downloaded. False if the gate had it.
     /// - Parameter isLastResort: the registry has failed, so peers in backoff are asked too.
     func rebuild(
-        from copies: [PeerCopy], _ routes: LayerRoutes, _ source: PieceSource, isLastResort: Bool,
+        from copies: [PeerCopy], _ routes: DownloadContext, _ source: PieceSource, isLastResort: Bool,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool? {
         var tried: Set<Digest?> = []
@@ -49,7 +49,7 @@ extension LayerPuller {
     }
 
     private func rebuild(
-        from copy: PeerCopy, _ routes: LayerRoutes, _ source: PieceSource, isLastResort: Bool,
+        from copy: PeerCopy, _ routes: DownloadContext, _ source: PieceSource, isLastResort: Bool,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
         let layer: OCIImage.Layer = copy.layer

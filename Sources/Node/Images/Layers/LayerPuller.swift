@@ -15,7 +15,7 @@ import RegistryClient
 import Zstandard
 
 /// What a pull can use besides the registry.
-struct LayerRoutes: Sendable {
+struct DownloadContext: Sendable {
     /// The downloads that are divided with peers, by the digest of the compressed layer.
     var pieces: [Digest: LayerSpool] = [:]
     /// By diff ID.
@@ -50,7 +50,7 @@ package struct LayerPuller: Sendable {
     private struct Gone: Error {}
     private struct Blocked: Error, CustomStringConvertible { let description: String }
 
-    private let fetcher: LayerFetcher
+    private let fetcher: PieceFetcher
     let gate: GateClient
     /// Threads that decompress.
     let work: WorkQueue
@@ -68,7 +68,7 @@ package struct LayerPuller: Sendable {
         let meter = DownloadMeter(
             admit: { try await fetchQueue?.pay(Int($0), isRegistry: $1 != nil) },
             record: { metrics.noteRange($1.map { "registry/\($0)" } ?? "peer", chunks: 0, bytes: $0, elapsed: $2) })
-        var fetcher = LayerFetcher(registry, meter: meter)
+        var fetcher = PieceFetcher(registry, meter: meter)
         fetcher.silence = SilenceWatch(limit: Self.silenceLimit)
         self.fetcher = fetcher
         engine = DownloadEngine { await fetchQueue?.hasWaitingReaders() ?? false }
@@ -82,7 +82,7 @@ package struct LayerPuller: Sendable {
 
     /// - Parameter manifest: nil for the node's own work.
     func source(_ origin: Reference, for manifest: ResolvedManifest?, peers: ClusterNode?) -> PieceSource {
-        var fetcher: LayerFetcher = fetcher.acting(for: manifest?.request.requester)
+        var fetcher: PieceFetcher = fetcher.acting(for: manifest?.request.requester)
         fetcher.silence?.endsRequests = manifest?.request.inheritedLayers != nil
         return PieceSource(
             origin: origin, fetcher: fetcher, peers: peers, engine: engine,
@@ -117,7 +117,7 @@ package struct LayerPuller: Sendable {
     /// Brings layers that the gate does not have. `progress` gets the number of compressed bytes that have come, each
     /// time.
     func pull(
-        _ layers: [OCIImage.Layer], of origins: [PieceSource], with routes: LayerRoutes,
+        _ layers: [OCIImage.Layer], of origins: [PieceSource], with routes: DownloadContext,
         progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let priority: DownloadPriority = origins.first?.priority ?? .demand
@@ -133,7 +133,7 @@ package struct LayerPuller: Sendable {
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
     /// so that a command that is repeated finds more of it here.
     private func pull(
-        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
+        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: DownloadContext,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]
@@ -179,7 +179,7 @@ package struct LayerPuller: Sendable {
 
     /// Follows the layer's plan. `origins` is not empty.
     private func fetch(
-        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: LayerRoutes,
+        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: DownloadContext,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]

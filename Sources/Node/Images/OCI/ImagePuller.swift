@@ -87,7 +87,7 @@ struct ImagePuller {
         }
         let (pulls, pieces, unshared) = await share(manifest, missing)
         defer { for pull in pulls { pull.end() } }
-        var routes = LayerRoutes(pieces: pieces, copies: manifest.peerCopies)
+        var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in

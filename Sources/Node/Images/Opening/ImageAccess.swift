@@ -51,7 +51,7 @@ struct ImageAccess {
 
     let table: ImageTable
     let kinds: ImageKinds
-    let grant: LayerGrant
+    let grant: RegistryAccess
 
     /// For an image that has yet to be pulled.
     func admit(_ manifest: ResolvedManifest, isForContainers: Bool) async throws -> Admission {

@@ -29,7 +29,7 @@ package struct ImageOpener {
 
     var access: ImageAccess {
         ImageAccess(
-            table: table, kinds: kinds, grant: LayerGrant(dependencies: dependencies, table: table, pulls: pulls))
+            table: table, kinds: kinds, grant: RegistryAccess(dependencies: dependencies, table: table, pulls: pulls))
     }
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.

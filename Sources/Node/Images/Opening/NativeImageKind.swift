@@ -34,7 +34,7 @@ struct NativeImageKind: ImageKind {
             $0
         } from: {
             let file = try File.memory(name: "bootstrap")
-            try await LayerFetcher(dependencies.registry(for: manifest)).fetch(image.bootstrap, of: $0, into: file)
+            try await PieceFetcher(dependencies.registry(for: manifest)).fetch(image.bootstrap, of: $0, into: file)
             return file
         }
         // The file is sealed after the last write, since a sealed file cannot be written.

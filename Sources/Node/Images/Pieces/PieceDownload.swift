@@ -11,7 +11,7 @@ import RegistryClient
 struct PieceSource: Sendable {
     let origin: Reference
     /// It has the pull's credentials and the node's rate limits.
-    let fetcher: LayerFetcher
+    let fetcher: PieceFetcher
     /// Nil if the pull does without peers.
     let peers: ClusterNode?
     let engine: DownloadEngine

@@ -134,17 +134,17 @@ package final class IssuerService: Sendable {
 
     // MARK: - Requests
 
-    private func respond(to request: MirrorCall) async -> MirrorAnswer {
+    private func respond(to request: ServerRequest) async -> ServerResponse {
         guard let kind: CertificateKind = CertificateKind.allCases.first(where: { $0.path == request.target }) else {
-            return MirrorAnswer(status: .notFound, text: "not found\n")
+            return ServerResponse(status: .notFound, text: "not found\n")
         }
         guard request.method == "POST" else {
-            return MirrorAnswer(status: .methodNotAllowed, text: "only POST is allowed\n")
+            return ServerResponse(status: .methodNotAllowed, text: "only POST is allowed\n")
         }
         do throws(IssuerError) {
             let certificate: String = try await issue(kind, request)
             metrics.requests["issued"].increment()
-            return MirrorAnswer(status: .ok, text: certificate)
+            return ServerResponse(status: .ok, text: certificate)
         } catch {
             metrics.requests[error.code.rawValue].increment()
             logger.warning("certificate request failed", metadata: ["kind": "\(kind.rawValue)", "error": "\(error)"])
@@ -155,11 +155,11 @@ package final class IssuerService: Sendable {
                 case .forbidden: .forbidden
                 case .unavailable, .configuration: .serviceUnavailable
                 }
-            return MirrorAnswer(status: status, text: error.message + "\n")
+            return ServerResponse(status: status, text: error.message + "\n")
         }
     }
 
-    private func issue(_ kind: CertificateKind, _ request: MirrorCall) async throws(IssuerError) -> String {
+    private func issue(_ kind: CertificateKind, _ request: ServerRequest) async throws(IssuerError) -> String {
         let words: [Substring] = request.field("authorization")?.split(separator: " ") ?? []
         guard words.count == 2, words[0].lowercased() == "bearer", IssuerProtocol.isToken(words[1]) else {
             throw IssuerError(.unauthenticated, "the request has no bearer token")

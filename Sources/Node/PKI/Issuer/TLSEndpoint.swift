@@ -9,7 +9,7 @@ enum TLSEndpoint {
     static var policy: ResponderPolicy {
         var policy = ResponderPolicy(
             maxConnections: 1024, maxBodyBytes: IssuerProtocol.maxRequestBytes, idle: .seconds(10), stall: .seconds(5))
-        policy.oversizedBody = .refuse(MirrorAnswer(status: .payloadTooLarge, text: "the body is too large\n"))
+        policy.oversizedBody = .refuse(ServerResponse(status: .payloadTooLarge, text: "the body is too large\n"))
         policy.headers = [("content-type", "text/plain")]
         policy.keepsAlive = false
         // A cancelled token review would count as a failure of the API server.
@@ -45,6 +45,6 @@ enum TLSEndpoint {
     }
 }
 
-extension MirrorAnswer {
+extension ServerResponse {
     init(status: HTTPResponseStatus, text: String) { self.init(Int(status.code), body: .bytes(Array(text.utf8))) }
 }

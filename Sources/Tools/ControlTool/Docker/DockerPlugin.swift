@@ -61,7 +61,7 @@ final class DockerPlugin: Sendable {
         let plugin = DockerPlugin(pulled, complete)
         let server = try await HTTPServer.start(socket: listener, group: EventLoops.control, policy: policy) { call in
             let body: [UInt8]? = call.isBodyDiscarded ? nil : call.body
-            return MirrorAnswer(200, body: .bytes(await plugin.answer(call.target, body: body)))
+            return ServerResponse(200, body: .bytes(await plugin.answer(call.target, body: body)))
         }
         try await server.channel.closeFuture.get()
     }

@@ -53,7 +53,7 @@ final class UISite: Sendable {
         }
     }
 
-    private func respond(to request: MirrorCall) async -> MirrorAnswer {
+    private func respond(to request: ServerRequest) async -> ServerResponse {
         let decision: UIAccess.Decision = access.decide(
             method: request.method, target: request.target, host: request.field("host") ?? "",
             authorization: request.field("authorization") ?? "")
@@ -63,10 +63,10 @@ final class UISite: Sendable {
             guard let text: UnsafePointer<CChar> = chunkd_page_file(name),
                 let type: String = Self.mediaTypes[name.split(separator: ".").last ?? ""]
             else { return .failure(404, "not found") }
-            return MirrorAnswer(200, type: type + "; charset=utf-8", content: Array(String(cString: text).utf8))
+            return ServerResponse(200, type: type + "; charset=utf-8", content: Array(String(cString: text).utf8))
         case .query(let query):
             lastUse.withLock { $0 = .now }
-            do throws(ControlError) { return MirrorAnswer(200, content: try await answer(query)) } catch {
+            do throws(ControlError) { return ServerResponse(200, content: try await answer(query)) } catch {
                 guard error.code == .notFound else { return .failure(502, error.message, hint: error.hint) }
                 return .failure(502, "chunkd is too old for the cluster view", hint: "upgrade and restart it")
             }
@@ -84,13 +84,13 @@ final class UISite: Sendable {
     }
 }
 
-extension MirrorAnswer {
+extension ServerResponse {
     fileprivate init(_ status: Int, type: String = "application/json", content: [UInt8]) {
         self.init(status, headers: [("content-type", type)], body: .bytes(content))
         if status == 401 { headers.append(("www-authenticate", "Bearer")) }
     }
 
-    fileprivate static func failure(_ status: Int, _ message: String, hint: String = "") -> MirrorAnswer {
-        MirrorAnswer(status, content: (try? ControlJSON.encode(["message": message, "hint": hint])) ?? [])
+    fileprivate static func failure(_ status: Int, _ message: String, hint: String = "") -> ServerResponse {
+        ServerResponse(status, content: (try? ControlJSON.encode(["message": message, "hint": hint])) ?? [])
     }
 }

@@ -10,7 +10,7 @@ import RegistryClient
 /// The manifest may have come from containerd's request or from another mirror, and all else from peers. So nothing else
 /// shows that the pull would succeed without chunkd, or that the agent can read the rest of the image.
 @ImageActor
-struct LayerGrant {
+struct RegistryAccess {
     private nonisolated static let checkTimeout: Duration = .seconds(5)
 
     let dependencies: ImageDependencies

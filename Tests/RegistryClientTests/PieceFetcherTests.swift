@@ -7,7 +7,7 @@ import Synchronization
 import TestSupport
 import Testing
 
-@Suite(.timeLimit(.minutes(2))) struct LayerFetcherTests {
+@Suite(.timeLimit(.minutes(2))) struct PieceFetcherTests {
     /// Logs what the fetcher asks of peers and of its meter. The peer delivers in one round, or never.
     private final class Log: Sendable {
         let entries = Mutex<[String]>([])
@@ -52,7 +52,7 @@ import Testing
 
     @Test func aLayerFromAPeerCostsTheRegistryNothing() async throws {
         let log = Log(peerDelivers: "first")
-        let peer = try await LayerFetcher(client, meter: log.meter)
+        let peer = try await PieceFetcher(client, meter: log.meter)
             .fetch(image.descriptor, of: repository, peers: log.fetch, into: Stream())
         #expect(peer != nil && events.results(.range).isEmpty)
         #expect(log.entries.withLock { $0 } == ["first", "record 1000 peer", "admit 1000 peer"])
@@ -60,7 +60,7 @@ import Testing
 
     @Test func theRegistryDeliversAPieceThatNoPeerHas() async throws {
         let (log, buffer) = (Log(), BlobBuffer(capacity: 0))
-        let peer = try await LayerFetcher(client, meter: log.meter)
+        let peer = try await PieceFetcher(client, meter: log.meter)
             .fetch(image.descriptor, piece: 100..<300, of: repository, peers: log.fetch, into: buffer)
         #expect(peer == nil && buffer.bytes == Array(image.blob[100..<300]))
         #expect(log.entries.withLock { $0 } == ["first", "admit 200 registry", "record 200 registry"])
@@ -68,7 +68,7 @@ import Testing
 
     @Test func peersAreAskedAgainWhenTheRegistryFails() async throws {
         let absent = try SampleImage(size: 1000, seed: 2).descriptor
-        let fetcher = LayerFetcher(client)
+        let fetcher = PieceFetcher(client)
         #expect(
             try await fetcher.fetch(absent, of: repository, peers: Log(peerDelivers: "last").fetch, into: Stream())
                 != nil)
@@ -79,7 +79,7 @@ import Testing
     }
 
     @Test func aLocalFileErrorLeavesPeersToTryForAPieceButNotForALayer() async throws {
-        let (fetcher, full) = (LayerFetcher(client), try File(path: "/dev/full", flags: O_WRONLY))
+        let (fetcher, full) = (PieceFetcher(client), try File(path: "/dev/full", flags: O_WRONLY))
         let peers = Log(peerDelivers: "last")
         #expect(
             try await fetcher.fetch(image.descriptor, piece: 0..<9, of: repository, peers: peers.fetch, into: full)
@@ -97,7 +97,7 @@ import Testing
         try OpenFile(path, writable: true).flip(at: 5)
         let sink: any BlobSink = isRewritable ? BlobBuffer(capacity: 0) : Stream()
         let error = await #expect(throws: RegistryError.self) {
-            try await LayerFetcher(client)
+            try await PieceFetcher(client)
                 .fetch(image.descriptor, of: repository, peers: Log(peerDelivers: "last").fetch, into: sink)
         }
         #expect(error?.code == .digestMismatch && events.results(.range).count == (isRewritable ? 2 : 1))

@@ -5,7 +5,7 @@ import NIOHTTP1
 ///
 /// All state belongs to the channel's event loop. Each request has a number, so that late results of an earlier one are
 /// ignored.
-final class MirrorHandler: ChannelInboundHandler {
+final class ResponderHandler: ChannelInboundHandler {
     typealias InboundIn = HTTPServerRequestPart
     typealias OutboundOut = HTTPServerResponsePart
 
@@ -72,7 +72,7 @@ final class MirrorHandler: ChannelInboundHandler {
         number += 1
         let loop: any EventLoop = context.eventLoop
         let this = NIOLoopBound(self, eventLoop: loop)
-        var call = MirrorCall(
+        var call = ServerRequest(
             method: head.method.rawValue, target: head.uri,
             fields: head.headers.map { (name: $0.name, value: $0.value) })
         call.addresses = (context.remoteAddress?.ipAddress, context.localAddress?.ipAddress)
@@ -81,7 +81,7 @@ final class MirrorHandler: ChannelInboundHandler {
         let isHead: Bool = head.method == .HEAD
         let isLast: Bool = !keepsAlive || !head.isKeepAlive
         work = Task { [call, number] in
-            let answer: MirrorAnswer = await respond(call)
+            let answer: ServerResponse = await respond(call)
             loop.execute { this.value.write(answer, isHead: isHead, isLast: isLast, number) }
             var isWhole: Bool = true
             if !isHead {
@@ -99,7 +99,7 @@ final class MirrorHandler: ChannelInboundHandler {
 
     // MARK: - On the event loop
 
-    private func write(_ answer: MirrorAnswer, isHead: Bool, isLast: Bool, _ request: UInt64) {
+    private func write(_ answer: ServerResponse, isHead: Bool, isLast: Bool, _ request: UInt64) {
         guard request == number, let context else { return }
         var headers = HTTPHeaders((answer.headers + policy.headers).map { ($0.name, $0.value) })
         // The answer to HEAD has the length that the body would have.
@@ -140,7 +140,7 @@ final class MirrorHandler: ChannelInboundHandler {
     }
 }
 
-extension MirrorAnswer.Body {
+extension ServerResponse.Body {
     /// Sends the body. Each piece is sent once the client has taken the one before. Returns false when the body did not
     /// come to its end.
     fileprivate func stream(to send: (ByteBuffer, _ isLast: Bool) async throws -> Void) async -> Bool {

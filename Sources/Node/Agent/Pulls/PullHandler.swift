@@ -14,7 +14,7 @@ import Synchronization
 import Telemetry
 
 /// Mounts the images that chunksnap requests for containerd. It collects facts, and `PullPlan` decides. Thread-safe.
-final class ContainerPuller: Sendable {
+final class PullHandler: Sendable {
     struct Result {
         let outcome: PullOutcome
         /// Nil if the image is mounted.

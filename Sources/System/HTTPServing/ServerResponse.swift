@@ -1,7 +1,7 @@
 import NIOCore
 
 /// One request as a server received it. Nothing in it is checked.
-package struct MirrorCall: Sendable {
+package struct ServerRequest: Sendable {
     package let method: String
     package let target: String
     package var body: [UInt8] = []
@@ -29,17 +29,17 @@ package struct MirrorCall: Sendable {
 }
 
 /// A body that is sent as its bytes come. One user at a time.
-package protocol MirrorBody: Sendable {
+package protocol StreamedBody: Sendable {
     /// Returns the next bytes, and waits for them if need be. Nil when there will be none: the connection is closed, so
     /// that the client sees a cut and not an end. Ends soon when its task is cancelled.
     func next() async -> ByteBuffer?
 }
 
 /// A response. The server adds `Content-Length` unless it is among the headers.
-package struct MirrorAnswer: Sendable {
+package struct ServerResponse: Sendable {
     package enum Body: Sendable {
         case bytes([UInt8])
-        case stream(any MirrorBody, length: UInt64)
+        case stream(any StreamedBody, length: UInt64)
 
         package var length: UInt64 {
             switch self {
@@ -63,7 +63,7 @@ package struct MirrorAnswer: Sendable {
 }
 
 /// Answers requests. Safe from any thread; must not block.
-package protocol MirrorResponder: Sendable {
+package protocol HTTPResponder: Sendable {
     /// Answers one request. The task is cancelled when the connection is gone, unless the policy says otherwise.
-    func respond(to call: MirrorCall) async -> MirrorAnswer
+    func respond(to call: ServerRequest) async -> ServerResponse
 }

@@ -22,7 +22,7 @@ package struct DownloadMeter: Sendable {
 /// Downloads a layer, or a piece of one: from peers, then from the registry, then from any peer that may have it.
 ///
 /// It keeps no state and uses only the credentials of its client, so each tenant can have its own.
-package struct LayerFetcher: Sendable {
+package struct PieceFetcher: Sendable {
     /// Time for peers before the registry is asked. The mirror's client gets no bytes meanwhile, and containerd may
     /// abort a pull after one minute without progress.
     private static let peerTimeout: (layer: Duration, piece: Duration) = (.seconds(40), .seconds(30))
@@ -42,8 +42,8 @@ package struct LayerFetcher: Sendable {
 
     package var budget: SpaceBudget? { registry.budget }
 
-    package func acting(for requester: Requester?) -> LayerFetcher {
-        var copy = LayerFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
+    package func acting(for requester: Requester?) -> PieceFetcher {
+        var copy = PieceFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
         copy.silence = silence
         return copy
     }

@@ -7,7 +7,7 @@ import Synchronization
 /// Carries out chunksnap's requests for images and layers, and keeps chunkd from taking them away: between the answer
 /// to containerd and containerd's own mount, nothing else shows that they are needed. All calls except `forgetAll` come on
 /// the admin thread.
-final class ContainerImages: Sendable {
+final class PullCoordinator: Sendable {
     private let images: ImageAdmin
     private let layers: SnapshotLayers
     /// Sends to chunkd, which has to know the mounted images, or it would not fetch for their readers.

@@ -41,7 +41,7 @@ package struct PeerPart: Sendable {
 }
 
 /// Fetches every `PeerPart`, with one list of skipped peers and one response to wrong bytes. Thread-safe.
-package final class PartTransfers: Sendable {
+package final class PeerTransfers: Sendable {
     /// Complaints to one peer about one blob. It accepts no more at once.
     private static let maxComplaints: Int = 16
 

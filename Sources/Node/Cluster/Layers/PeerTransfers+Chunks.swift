@@ -59,7 +59,7 @@ package struct PeerBlob: Sendable {
     }
 }
 
-extension PartTransfers {
+extension PeerTransfers {
     /// Fetches one of the blob's `runs` from the peers that have it, and verifies each chunk.
     /// - Returns: nil if no peer has them.
     package func fetch(

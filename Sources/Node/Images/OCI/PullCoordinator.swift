@@ -17,7 +17,7 @@ package struct LeftToContainerd: Error {
 
 /// Pulls and mounts OCI images for containers, as `PullPlan` decides.
 @ImageActor
-package final class ContainerImages {
+package final class PullCoordinator {
     private let dependencies: ImageDependencies
     private let puller: ImagePuller
     private let opener: ImageOpener
