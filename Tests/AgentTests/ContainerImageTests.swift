@@ -17,8 +17,8 @@ import Testing
 struct ContainerImageTests {
     private let raw = (0..<(1 << 20)).map { UInt8(truncatingIfNeeded: $0 &* 31 >> 7) }
 
-    private func image(_ workshop: Workshop, _ name: String) async throws -> TestImage {
-        try await TestImage.push(raw, to: "\(workshop.host)/test/\(name):1", compressed: true, host: workshop.host)
+    private func image(_ fixture: AgentFixture, _ name: String) async throws -> TestImage {
+        try await TestImage.push(raw, to: "\(fixture.host)/test/\(name):1", compressed: true, host: fixture.host)
     }
 
     private func count(_ agent: AgentRuntime, _ result: ContainerImageResult) -> UInt64 {
@@ -27,12 +27,12 @@ struct ContainerImageTests {
 
     @Test("an image that chunksnap asks for is mounted by its digest, whatever its tag means now")
     func mounted() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "lazy")
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "lazy")
         // The tag moves on.
         _ = try await TestImage.push(
-            [1, 2, 3], to: image.reference, compressed: true, host: workshop.host)
-        try await workshop.run { agent in
+            [1, 2, 3], to: image.reference, compressed: true, host: fixture.host)
+        try await fixture.run { agent in
             let request = ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference)
             #expect(try await agent.service.containerImage(request).manifestDigest == image.manifest)
             let stored = try await agent.service.images().images
@@ -43,10 +43,10 @@ struct ContainerImageTests {
 
     @Test("an ordinary image is containerd's to unpack, and one that no registry knows now is not decided")
     func others() async throws {
-        let workshop = try Workshop()
-        let reference = "\(workshop.host)/test/ordinary:1"
+        let fixture = try AgentFixture()
+        let reference = "\(fixture.host)/test/ordinary:1"
         let client = RegistryClient(
-            configuration: RegistryConfiguration(hosts: [workshop.host: HostConfiguration(usesPlainHTTP: true)]))
+            configuration: RegistryConfiguration(hosts: [fixture.host: HostConfiguration(usesPlainHTTP: true)]))
         let target = try Reference(reference)
         let pushed = SHA256.hash([1, 2, 3])
         _ = try await client.push(.bytes([1, 2, 3]), digest: pushed, to: target)
@@ -56,14 +56,14 @@ struct ContainerImageTests {
             try OCIJSON.encode(Manifest(config: descriptor, layers: [layer])), mediaType: MediaTypes.ociManifest,
             to: target)
         await client.shutDown()
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             let oci = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: manifest, reference: reference))
             }
             #expect(oci?.code == .unsupported && oci?.code.httpStatus == 422)
             #expect(count(agent, .oci) == 1)
-            workshop.registry.stop()
+            fixture.registry.stop()
             let known = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: manifest, reference: reference))
@@ -77,7 +77,7 @@ struct ContainerImageTests {
             #expect(count(agent, .postponed) == 1)
         }
         // This chunkd has never reached it: containerd may.
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             let unknown = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: pushed, reference: reference))
@@ -89,16 +89,16 @@ struct ContainerImageTests {
 
     @Test("with the mirror in front of every registry, no pull is postponed: containerd has reached the registry")
     func neverPostponed() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "lazy")
-        var settings = workshop.settings()
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "lazy")
+        var settings = fixture.settings()
         settings.mirror.enabled = true
         settings.mirror.listen.port = 0
         settings.mirror.registries = ["*"]
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             _ = try await agent.service.containerImage(
                 ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))
-            workshop.registry.stop()
+            fixture.registry.stop()
             let error = await #expect(throws: ControlError.self) {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: SHA256.hash([1]), reference: image.reference))
@@ -110,9 +110,9 @@ struct ContainerImageTests {
 
     @Test("while a registry gives no manifests, an image that may be chunkd's is put off, and an ordinary one is not")
     func badMinute() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let registry = try PythonServer.start(module: "limited_registry")
-        try await workshop.run(others: [registry.host]) { agent in
+        try await fixture.run(others: [registry.host]) { agent in
             func ask(_ name: String, _ seed: UInt8) async -> ControlError? {
                 await #expect(throws: ControlError.self) {
                     try await agent.service.containerImage(
@@ -135,27 +135,27 @@ struct ContainerImageTests {
 
     @Test("what passed through the mirror is not asked of the registry again")
     func countedOnce() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "once")
-        let settings = workshop.settings { settings in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "once")
+        let settings = fixture.settings { settings in
             settings.mirror.enabled = true
             settings.mirror.listen.port = 0
-            settings.mirror.registries = [workshop.host]
+            settings.mirror.registries = [fixture.host]
             settings.mirror.quotaBytes = 1 << 30
         }
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             let port = try #require(agent.mirror?.port)
             let client = TransferClient()
             let path = "/v2/test/once/manifests/\(image.manifest)"
             let pulled = try await client.perform(
-                TransferRequest(url: "http://127.0.0.1:\(port)\(path)?ns=\(workshop.host)"),
+                TransferRequest(url: "http://127.0.0.1:\(port)\(path)?ns=\(fixture.host)"),
                 sink: .collecting(limit: 1 << 20))
             #expect(pulled.head.status == 200)
             await client.shutDown()
             func manifests() -> Int {
-                workshop.registry.log.split(separator: "\n").count { $0.contains("GET \(path)") }
+                fixture.registry.log.split(separator: "\n").count { $0.contains("GET \(path)") }
             }
-            #expect(await workshop.registry.hasLogged("GET \(path)"))
+            #expect(await fixture.registry.hasLogged("GET \(path)"))
             let before = manifests()
             let request = ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference)
             #expect(try await agent.service.containerImage(request).manifestDigest == image.manifest)
@@ -165,20 +165,20 @@ struct ContainerImageTests {
 
     @Test("readers of an image that chunksnap had mounted are served, and it is removed when containerd has it no more")
     func followsTheGate() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "here")
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "here")
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
         }
         // This chunkd finds it unmounted.
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             #expect(try await agent.service.images().images.map(\.mounted) == [false])
-            workshop.gate.setMountedForContainers(image.manifest, true)
-            let read = await off { workshop.gate.read(image.blob, 0..<1000) }
+            fixture.gate.setMountedForContainers(image.manifest, true)
+            let read = await off { fixture.gate.read(image.blob, 0..<1000) }
             #expect(read == .bytes(Array(raw[..<1000])))
             #expect(try await agent.service.collectGarbage(GarbageRequest(dryRun: false)).removed.isEmpty)
-            workshop.gate.setMountedForContainers(image.manifest, false)
+            fixture.gate.setMountedForContainers(image.manifest, false)
             var left = 1
             for _ in 0..<500 where left > 0 {
                 left = try await agent.service.images().images.count
@@ -190,11 +190,11 @@ struct ContainerImageTests {
 
     @Test("an image that containers use stays mounted and on disk, and unmounting is no error")
     func inUse() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "busy")
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "busy")
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
-            workshop.gate.setInUse(image.manifest, true)
+            fixture.gate.setInUse(image.manifest, true)
             #expect(try await !agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
             #expect(try await agent.service.collectGarbage(GarbageRequest(dryRun: false)).removed.isEmpty)
             #expect(try await agent.service.images().images.map(\.mounted) == [true])

@@ -19,11 +19,11 @@ import Testing
 
 /// Digests are no secrets: docs/operate/security.md, "Names and content".
 @Suite("Images that name the data of others", .timeLimit(.minutes(2))) struct ForgedImageTests {
-    private let workshop: Workshop
+    private let fixture: AgentFixture
     private let raw: [UInt8]
 
     init() throws {
-        workshop = try Workshop()
+        fixture = try AgentFixture()
         var random = SeededGenerator(seed: 5)
         raw = random.bytes(1 << 19)
     }
@@ -34,7 +34,7 @@ import Testing
     }
 
     private func push(_ layer: [UInt8], to name: String, diffID: Digest) async throws -> ResolvedManifest {
-        let repository = try await OCIImage.push(to: workshop.registry, name, layers: [layer]).repository
+        let repository = try await OCIImage.push(to: fixture.registry, name, layers: [layer]).repository
         let config = Array(#"{"rootfs":{"type":"layers","diff_ids":["\#(diffID)"]}}"#.utf8)
         func descriptor(_ type: String, _ bytes: [UInt8]) -> Descriptor {
             Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
@@ -56,7 +56,7 @@ import Testing
     @Test func aDiffIDAloneDoesNotOpenALayer() async throws {
         let honest = try await push(raw, to: "honest", diffID: SHA256.hash(raw))
         let forged = try await push(raw.dropLast() + [~raw[raw.count - 1]], to: "forged", diffID: SHA256.hash(raw))
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        try await fixture.run { (agent: AgentRuntime) async throws in
             try await agent.images.opener.kinds.of(honest).checkAccess()
             let error = await failure { try await agent.images.opener.mount(pulled: forged, name: "forged") }
             #expect(error.contains("does not have the diff ID"))
@@ -66,7 +66,7 @@ import Testing
     @Test func theAdmissionOfOneImageDoesNotOpenAnother() async throws {
         let first = try await push([1], to: "first", diffID: SHA256.hash([1]))
         let second = try await push([2], to: "second", diffID: SHA256.hash([2]))
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        try await fixture.run { (agent: AgentRuntime) async throws in
             let access = await agent.images.opener.access
             let admission = try await access.admit(first, isForContainers: false)
             let error = await failure { _ = try await access.authorize(second, admission) }
@@ -75,13 +75,13 @@ import Testing
     }
 
     @Test func aStoredChunkIndexIsNotGivenToAnotherBlob() async throws {
-        let host = workshop.host
+        let host = fixture.host
         let honest = try await TestImage.push(raw, to: "\(host)/honest:1", compressed: false, host: host)
         let forged = try await TestImage.push(raw, to: "\(host)/forged:1", compressed: true, host: host)
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        try await fixture.run { (agent: AgentRuntime) async throws in
             _ = try await agent.service.mount(MountRequest(reference: honest.reference))
             let index = try await agent.images.resolver.resolve(honest.reference, for: nil).manifest.keys[0].index
-            let links = workshop.registry.dataDirectory + "/docker/registry/v2/repositories/forged/_layers/sha256/"
+            let links = fixture.registry.dataDirectory + "/docker/registry/v2/repositories/forged/_layers/sha256/"
             try Command.run("rm", "-r", links + index.hex)
             let error = await failure { _ = try await agent.service.mount(MountRequest(reference: forged.reference)) }
             #expect(error.contains(index.hex))
@@ -92,11 +92,11 @@ import Testing
         let tenant = try RegistryFixture.start()
         defer { tenant.stop() }
         var references: [String] = []
-        for host in [workshop.host, tenant.host] {
+        for host in [fixture.host, tenant.host] {
             references.append(try await TestImage.push(raw, to: "\(host)/a:1", compressed: false, host: host).reference)
         }
         try damage(tenant)
-        try await workshop.run(others: [tenant.host]) { (agent: AgentRuntime) async throws in
+        try await fixture.run(others: [tenant.host]) { (agent: AgentRuntime) async throws in
             _ = try await agent.service.mountVolume(VolumeRequest(reference: references[0])) { _ in }
             let error = await failure {
                 _ = try await agent.service.mountVolume(VolumeRequest(reference: references[1])) { _ in }
@@ -106,12 +106,12 @@ import Testing
     }
 
     @Test func theKeyOfAFileNeedsItsBytes() async throws {
-        let origin = try await OCIImage.push(to: workshop.registry, "model", layers: [raw]).repository
+        let origin = try await OCIImage.push(to: fixture.registry, "model", layers: [raw]).repository
         let file = FileList.File(path: "a", size: UInt64(raw.count), digest: SHA256.hash(raw))
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        try await fixture.run { (agent: AgentRuntime) async throws in
             let right = try await FileAccess.prove(file, at: origin, agent.registry)
             #expect(try await FileAccess.prove(file, at: origin, agent.registry) == right)
-            try damage(workshop.registry)
+            try damage(fixture.registry)
             #expect(try await FileAccess.prove(file, at: origin, agent.registry) != right)
         }
     }

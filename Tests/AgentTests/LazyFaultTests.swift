@@ -22,20 +22,20 @@ private struct Pair {
 
     let image: TestImage
     let registry: RegistryFixture
-    let workshop: Workshop
+    let fixture: AgentFixture
     let agent: AgentRuntime
     let holder: ClusterNode
     let asker: ClusterNode
 
     static func with(_ fault: TransferFaultTests.Fault, _ body: (Pair) async throws -> Void) async throws {
-        let (first, second, authority) = (try Workshop(), try Workshop(), try await TestAuthority.make())
+        let (first, second, authority) = (try AgentFixture(), try AgentFixture(), try await TestAuthority.make())
         var random = SeededGenerator(seed: 1)
         let image = try await TestImage.push(
             random.bytes(4 << 20), to: "\(first.host)/app:1", compressed: false, host: first.host)
         let seed = try Ports.free()
-        func settings(_ workshop: Workshop, _ name: String, port: UInt16) async throws -> AgentSettings {
+        func settings(_ fixture: AgentFixture, _ name: String, port: UInt16) async throws -> AgentSettings {
             let files = try await authority.files(name)
-            return workshop.settings(without: Workshop.Download.allCases) {
+            return fixture.settings(without: AgentFixture.Download.allCases) {
                 ($0.cluster.certFile, $0.cluster.keyFile, $0.cluster.caFile) = (
                     files.certificate, files.key, files.bundle
                 )
@@ -69,7 +69,7 @@ private struct Pair {
                 }
                 try await body(
                     Pair(
-                        image: image, registry: first.registry, workshop: second, agent: agent, holder: holder,
+                        image: image, registry: first.registry, fixture: second, agent: agent, holder: holder,
                         asker: asker))
             }
         }
@@ -85,7 +85,7 @@ private struct Pair {
     }
 
     func reads(_ chunks: Range<Int>) async -> Bool {
-        await off { [gate = workshop.gate, blob = image.blob, range = image.range(chunks)] in gate.read(blob, range) }
+        await off { [gate = fixture.gate, blob = image.blob, range = image.range(chunks)] in gate.read(blob, range) }
             == .bytes(image.bytes(image.range(chunks)))
     }
 
@@ -116,7 +116,7 @@ extension TransferFaultTests {
             }
             defer { background.cancel() }
             if fault == .waitingReader {
-                let (gate, blob) = (pair.workshop.gate, pair.image.blob)
+                let (gate, blob) = (pair.fixture.gate, pair.image.blob)
                 let hasBegun = await off { gate.waitResident(blob, 1) }
                 try #require(hasBegun)
             }
@@ -140,7 +140,7 @@ extension TransferFaultTests {
                 // A mount waits for it, so no limit applies.
                 #expect(await pair.getsBootstrap(isLastResort: fault == .backoff) == isServed)
             }
-            if fault == .waitingReader { #expect(pair.workshop.gate.resident(pair.image.blob) < 16) }
+            if fault == .waitingReader { #expect(pair.fixture.gate.resident(pair.image.blob) < 16) }
             #expect(pair.isHolderQuarantined == (fault == .damagedPeer))
         }
     }

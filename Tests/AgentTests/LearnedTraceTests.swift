@@ -22,19 +22,19 @@ import Testing
 /// Several agents in one cluster, each with a gate in memory, and one real registry.
 @Suite(.serialized, .timeLimit(.minutes(5))) struct LearnedTraceTests {
     private struct Node {
-        let workshop: Workshop
+        let fixture: AgentFixture
         let settings: AgentSettings
         let agent: AgentRuntime
         let cluster: ClusterNode
     }
 
-    private let origin: Workshop
+    private let origin: AgentFixture
     private let image: TestImage
     private let authority: TestAuthority
     private let seed: UInt16
 
     init() async throws {
-        origin = try Workshop()
+        origin = try AgentFixture()
         var random = SeededGenerator(seed: 9)
         image = try await TestImage.push(
             random.bytes(2 << 20), to: "\(origin.host)/test/app:1", compressed: false, chunkSize: 64 << 10,
@@ -45,13 +45,13 @@ import Testing
 
     /// Runs an agent during `body`. Node 0 is the seed, and keeps its state from one run to the next.
     private func run(
-        node number: Int, without downloads: [Workshop.Download] = [],
+        node number: Int, without downloads: [AgentFixture.Download] = [],
         _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (Node) async throws -> Void
     ) async throws {
-        let workshop = number == 0 ? origin : try Workshop()
+        let fixture = number == 0 ? origin : try AgentFixture()
         let files = try await authority.files("node-\(number)", force: true)
         let port = number == 0 ? seed : try Ports.free()
-        let settings = workshop.settings(without: downloads) { settings in
+        let settings = fixture.settings(without: downloads) { settings in
             settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
             settings.cluster.advertise = "127.0.0.1:\(port)"
             settings.cluster.seeds = "127.0.0.1:\(seed)"
@@ -61,10 +61,10 @@ import Testing
             settings.cluster.trustDomain = "\(authority.trustDomain)"
             change(&settings)
         }
-        try await workshop.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
+        try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
             let cluster = try #require(agent.cluster)
             try #require(await Wait.eventually(.seconds(60)) { number == 0 || !cluster.isAlone })
-            try await body(Node(workshop: workshop, settings: settings, agent: agent, cluster: cluster))
+            try await body(Node(fixture: fixture, settings: settings, agent: agent, cluster: cluster))
         }
     }
 
@@ -97,7 +97,7 @@ import Testing
 
     private func read(_ runs: [Range<Int>], on node: Node) async {
         for range in runs.map(image.range) {
-            let found = await off { [gate = node.workshop.gate, image] in
+            let found = await off { [gate = node.fixture.gate, image] in
                 gate.read(image.blob, range, within: .seconds(60))
             }
             #expect(found == .bytes(image.bytes(range)))
@@ -105,7 +105,7 @@ import Testing
     }
 
     private func stored(on node: Node) -> [Range<Int>]? {
-        let path = "\(node.workshop.state)/agent/content/\(image.manifest.hex).trace"
+        let path = "\(node.fixture.state)/agent/content/\(image.manifest.hex).trace"
         return try? AccessTrace(decoding: Array(TemporaryDirectory.text(of: path).utf8)).runs.map(\.chunks)
     }
 
@@ -156,10 +156,10 @@ import Testing
             try await learn([20..<23, 3..<4, 9..<11], on: first)
             try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
-                #expect(second.workshop.gate.resident(image.blob) == 6)
+                #expect(second.fixture.gate.resident(image.blob) == 6)
                 try await waitUntil(second, offers: [20..<23, 3..<4, 9..<11])
                 await read([20..<23, 3..<4], on: second)
-                #expect(second.workshop.gate.counts.fills == 6, "a chunk of the trace was not fetched")
+                #expect(second.fixture.gate.counts.fills == 6, "a chunk of the trace was not fetched")
                 await read([30..<31], on: second)
                 try await waitUntil(second, offers: [20..<23, 3..<4, 30..<31, 9..<11])
                 let events = second.agent.metrics.events.events(after: 0).events
@@ -170,7 +170,7 @@ import Testing
                 #expect(first.agent.metrics.events.events(after: 0).events.contains { $0.kind == .traceRecorded })
                 try await run(node: 2, without: [.hydration]) { third in
                     try await mount(on: third) { $0 == .learned }
-                    #expect(third.workshop.gate.resident(image.blob) == 7)
+                    #expect(third.fixture.gate.resident(image.blob) == 7)
                 }
             }
         }
@@ -182,7 +182,7 @@ import Testing
             try await waitUntil(first, offers: [7..<9, 1..<2])
             try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
-                #expect(second.workshop.gate.resident(image.blob) == 3)
+                #expect(second.fixture.gate.resident(image.blob) == 3)
             }
             #expect(try await first.agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
             let outcome = try await mount(on: first)
@@ -202,7 +202,7 @@ import Testing
             await node.agent.images.take(settings)
             (settings.hydrate.enabled, settings.hydrate.delay) = (true, .zero)
             await node.agent.images.take(settings)
-            let (gate, blob, count) = (node.workshop.gate, image.blob, image.chunkCount)
+            let (gate, blob, count) = (node.fixture.gate, image.blob, image.chunkCount)
             #expect(await off { gate.waitResident(blob, count) })
             #expect(stored(on: node) == [4..<5], "chunks that no reader read are in the trace")
         }
@@ -218,7 +218,7 @@ import Testing
             try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 let outcome = try await mount(on: second)
                 #expect(outcome == .replayed)
-                #expect(second.workshop.gate.resident(image.blob) == 2)
+                #expect(second.fixture.gate.resident(image.blob) == 2)
                 await read([5..<6], on: second)
                 await second.agent.images.opener.replayer.learner.finish(image.manifest)
                 #expect(stored(on: second) == nil)
@@ -247,7 +247,7 @@ import Testing
                         #expect(outcome == .absent)
                         return offered.withLock { $0.requests > 0 }
                     }
-                    #expect(node.workshop.gate.resident(image.blob) == 0 && stored(on: node) == nil)
+                    #expect(node.fixture.gate.resident(image.blob) == 0 && stored(on: node) == nil)
                     await read([2..<3], on: node)
                     try await remove(from: node)
                 }
@@ -264,7 +264,7 @@ import Testing
                 try await mount(on: node) { $0 == .learned }
                 await read([0..<4], on: node)
                 try await waitUntil(node, offers: [0..<4] + backwards.dropLast(4))
-                #expect(node.workshop.gate.counts.fails == 0 && node.workshop.gate.counts.mismatches == 0)
+                #expect(node.fixture.gate.counts.fails == 0 && node.fixture.gate.counts.mismatches == 0)
             }
         }
     }
@@ -343,7 +343,7 @@ import Testing
                 }
                 await read([2..<3], on: second)
                 await second.agent.images.opener.replayer.learner.finish(image.manifest)
-                #expect(second.workshop.gate.resident(image.blob) == 1 && stored(on: second) == nil)
+                #expect(second.fixture.gate.resident(image.blob) == 1 && stored(on: second) == nil)
             }
         }
     }

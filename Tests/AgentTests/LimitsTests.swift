@@ -8,18 +8,19 @@ import Testing
 
 /// Bandwidth limits of an agent in this process, over its control API.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct LimitsTests {
-    private func image(_ workshop: Workshop, _ name: String, megabytes: Int, seed: UInt64) async throws -> TestImage {
+    private func image(_ fixture: AgentFixture, _ name: String, megabytes: Int, seed: UInt64) async throws -> TestImage
+    {
         var random = SeededGenerator(seed: seed)
         return try await TestImage.push(
-            random.compressibleBytes(megabytes << 20), to: "\(workshop.host)/test/\(name):1", compressed: false,
-            host: workshop.host)
+            random.compressibleBytes(megabytes << 20), to: "\(fixture.host)/test/\(name):1", compressed: false,
+            host: fixture.host)
     }
 
     @Test func whatIsConfiguredHoldsUntilACallChangesIt() async throws {
-        let workshop = try Workshop()
-        let first = try await image(workshop, "limited", megabytes: 8, seed: 1)
-        let second = try await image(workshop, "freed", megabytes: 4, seed: 2)
-        try await workshop.run(workshop.settings { $0.limits.registryBytesPerSecond = 4 << 20 }) { agent in
+        let fixture = try AgentFixture()
+        let first = try await image(fixture, "limited", megabytes: 8, seed: 1)
+        let second = try await image(fixture, "freed", megabytes: 4, seed: 2)
+        try await fixture.run(fixture.settings { $0.limits.registryBytesPerSecond = 4 << 20 }) { agent in
             let service = agent.service
             #expect(try await service.limits(LimitsRequest()).registryBytesPerSecond == 4 << 20)
             let start = Monotonic.now
@@ -50,8 +51,8 @@ import Testing
     }
 
     @Test func whatCannotBeIsRefusedAndChangesNothing() async throws {
-        let workshop = try Workshop()
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        try await fixture.run { agent in
             var low = LimitsRequest()
             low.prefetchBytesPerSecond = 5
             low.downloadBytesPerSecond = 5

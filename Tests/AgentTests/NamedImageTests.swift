@@ -10,18 +10,18 @@ import Testing
 /// Images named as `chunkctl images` prints them, and removed one by one.
 @Suite("Images by their digest", .timeLimit(.minutes(2)))
 struct NamedImageTests {
-    private func image(_ workshop: Workshop, _ name: String, seed: UInt64) async throws -> TestImage {
+    private func image(_ fixture: AgentFixture, _ name: String, seed: UInt64) async throws -> TestImage {
         var random = SeededGenerator(seed: seed)
         return try await TestImage.push(
-            random.compressibleBytes(1 << 20), to: "\(workshop.host)/test/\(name):1", compressed: false,
-            host: workshop.host)
+            random.compressibleBytes(1 << 20), to: "\(fixture.host)/test/\(name):1", compressed: false,
+            host: fixture.host)
     }
 
     @Test("the begin of a digest names an image of the node wherever one can be named")
     func short() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "short", seed: 1)
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "short", seed: 1)
+        try await fixture.run { agent in
             let service = agent.service
             let unknown = await #expect(throws: ControlError.self) {
                 try await service.mount(MountRequest(reference: image.manifest.short))
@@ -46,9 +46,9 @@ struct NamedImageTests {
 
     @Test("an ambiguous digest is an error that names the images")
     func ambiguous() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "known", seed: 1)
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "known", seed: 1)
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let others = (1...11).map { SHA256.hash([$0]) }
             let error = await #expect(throws: AgentError.self) {
@@ -66,10 +66,10 @@ struct NamedImageTests {
 
     @Test("one image is removed, unless it is pinned or in use, which the error says")
     func removal() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "removed", seed: 1)
-        let other = try await self.image(workshop, "other", seed: 2)
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "removed", seed: 1)
+        let other = try await self.image(fixture, "other", seed: 2)
+        try await fixture.run { agent in
             let service = agent.service
             func refusal() async -> ControlError? {
                 await #expect(throws: ControlError.self) {
@@ -77,11 +77,11 @@ struct NamedImageTests {
                 }
             }
             for one in [image, other] { _ = try await service.mount(MountRequest(reference: one.reference)) }
-            workshop.gate.setInUse(image.manifest, true)
+            fixture.gate.setInUse(image.manifest, true)
             let used = await refusal()
             #expect(used?.code == .conflict && used?.message.contains("in use") == true, "\(String(describing: used))")
             #expect(used?.hint.contains("umount") == true)
-            workshop.gate.setInUse(image.manifest, false)
+            fixture.gate.setInUse(image.manifest, false)
             _ = try await service.pin(PinRequest(reference: image.reference, pinned: true))
             let pinned = await refusal()
             #expect(pinned?.message.contains("is pinned: run chunkctl unpin \(image.manifest.short)") == true)

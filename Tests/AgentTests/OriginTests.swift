@@ -34,45 +34,45 @@ import Testing
     }
 
     @Test func aNameWhoseRegistryHasNoSuchImageTakesNothingFromTheOthers() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let other = try RegistryFixture.start()
         var random = SeededGenerator(seed: 1)
-        let image = try await image(random.compressibleBytes(8 << 20), "app", on: workshop.registry)
+        let image = try await image(random.compressibleBytes(8 << 20), "app", on: fixture.registry)
         let nowhere = "\(other.host)/no/such@\(image.manifest)"
-        try await workshop.run(others: [other.host]) { agent in
+        try await fixture.run(others: [other.host]) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
-            await expect(workshop.gate, image, 0..<2)
+            await expect(fixture.gate, image, 0..<2)
             // The node knows the image, so the second registry is not asked.
             _ = try await agent.service.mount(MountRequest(reference: nowhere))
-            await expect(workshop.gate, image, 4..<6)
+            await expect(fixture.gate, image, 4..<6)
         }
         // Nor does the last name count after a restart.
-        try await workshop.run(others: [other.host]) { agent in
-            await expect(workshop.gate, image, 8..<10)
+        try await fixture.run(others: [other.host]) { agent in
+            await expect(fixture.gate, image, 8..<10)
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
             _ = try await agent.service.mount(MountRequest(reference: nowhere))
-            await expect(workshop.gate, image, 12..<14)
+            await expect(fixture.gate, image, 12..<14)
         }
     }
 
     @Test func anImageIsReadFromTheRepositoryThatStillHasIt() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let other = try RegistryFixture.start()
         var random = SeededGenerator(seed: 2)
         let raw = random.compressibleBytes(8 << 20)
-        let first = try await image(raw, "app", on: workshop.registry)
+        let first = try await image(raw, "app", on: fixture.registry)
         let second = try await image(raw, "copy", on: other)
         #expect(first.manifest == second.manifest)
-        try await workshop.run(others: [other.host]) { agent in
+        try await fixture.run(others: [other.host]) { agent in
             for image in [first, second] {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
             }
-            await expect(workshop.gate, first, 0..<2)
+            await expect(fixture.gate, first, 0..<2)
             // The later name goes, then comes back and the earlier one goes.
             other.stop()
-            await expect(workshop.gate, first, 4..<6)
+            await expect(fixture.gate, first, 4..<6)
         }
-        try await workshop.run(others: [other.host]) { _ in await expect(workshop.gate, first, 8..<10) }
+        try await fixture.run(others: [other.host]) { _ in await expect(fixture.gate, first, 8..<10) }
     }
 
     /// Pushes another manifest for an image's blob, which says that it is stored raw.
@@ -93,34 +93,34 @@ import Testing
 
     @Test(arguments: [false, true])
     func aManifestThatDescribesABlobWronglyTakesNothingFromAnotherImage(isLast: Bool) async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let other = try RegistryFixture.start()
         var random = SeededGenerator(seed: 6)
         let raw = random.compressibleBytes(4 << 20)
-        let image = try await image(raw, "app", on: workshop.registry)
+        let image = try await image(raw, "app", on: fixture.registry)
         let lie = try await pushLie(about: try await self.image(raw, "copy", on: other), on: other)
-        try await workshop.run(others: [other.host]) { agent in
+        try await fixture.run(others: [other.host]) { agent in
             for name in isLast ? [image.reference, lie] : [lie, image.reference] {
                 _ = try await agent.service.mount(MountRequest(reference: name))
             }
-            await expect(workshop.gate, image, 0..<4)
-            await expect(workshop.gate, image, 9..<10)
+            await expect(fixture.gate, image, 0..<4)
+            await expect(fixture.gate, image, 9..<10)
         }
     }
 
     @Test func whileOneRegistrySaysNothingImagesOfAnotherAreReadSharedChunksIncluded() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let other = try RegistryFixture.start()
         var random = SeededGenerator(seed: 3)
         let shared = random.bytes(2 << 20)
         let hung = try await image(shared + random.bytes(8 << 20), "hung", on: other)
-        let healthy = try await image(random.bytes(4 << 20) + shared, "healthy", on: workshop.registry)
-        try await workshop.run(others: [other.host]) { agent in
+        let healthy = try await image(random.bytes(4 << 20) + shared, "healthy", on: fixture.registry)
+        try await fixture.run(others: [other.host]) { agent in
             for image in [hung, healthy] {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
             }
             other.pause()
-            let gate = workshop.gate
+            let gate = fixture.gate
             // Twelve readers wait for the registry that says nothing, some of them for chunks that both images have.
             let blocked = (0..<12).map { number in
                 let range = hung.range(number * 3..<number * 3 + 1)
@@ -143,49 +143,49 @@ import Testing
     }
 
     @Test func anImageThatIsMountedWhileTheGateIsReplacedIsServed() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 4)
-        let image = try await image(random.compressibleBytes(4 << 20), "replaced", on: workshop.registry)
-        try await workshop.run { agent in
-            let gate = workshop.gate
-            let before = workshop.registry.log.count
-            workshop.registry.pause()
+        let image = try await image(random.compressibleBytes(4 << 20), "replaced", on: fixture.registry)
+        try await fixture.run { agent in
+            let gate = fixture.gate
+            let before = fixture.registry.log.count
+            fixture.registry.pause()
             async let mounted = agent.service.mount(MountRequest(reference: image.reference))
             // The mount is under way when the gate goes, and the next one is there before its parts are.
             try await Task.sleep(for: .milliseconds(200))
             let connections = gate.connections
             gate.dropConnection()
             #expect(await off { gate.waitConnected(after: connections) })
-            workshop.registry.resume()
+            fixture.registry.resume()
             _ = try await mounted
-            #expect(await Wait.eventually(.seconds(20)) { workshop.registry.log.count > before })
+            #expect(await Wait.eventually(.seconds(20)) { fixture.registry.log.count > before })
             await expect(gate, image, 3..<5)
         }
     }
 
     @Test func aMountWaitsForAGateThatIsBeingReplaced() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 5)
         let images = [
-            try await image(random.compressibleBytes(4 << 20), "one", on: workshop.registry),
-            try await image(random.compressibleBytes(4 << 20), "two", on: workshop.registry),
+            try await image(random.compressibleBytes(4 << 20), "one", on: fixture.registry),
+            try await image(random.compressibleBytes(4 << 20), "two", on: fixture.registry),
         ]
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             for image in images {
-                workshop.gate.dropConnection()
+                fixture.gate.dropConnection()
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
-                await expect(workshop.gate, image, 3..<5)
+                await expect(fixture.gate, image, 3..<5)
             }
         }
     }
 
     @Test func anImageThatTheGateGotAfterItsListIsServed() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 6)
-        let image = try await image(random.compressibleBytes(4 << 20), "late", on: workshop.registry)
-        try await workshop.run { agent in
-            let gate = workshop.gate
-            workshop.registry.pause()
+        let image = try await image(random.compressibleBytes(4 << 20), "late", on: fixture.registry)
+        try await fixture.run { agent in
+            let gate = fixture.gate
+            fixture.registry.pause()
             async let mounted = agent.service.mount(MountRequest(reference: image.reference))
             // The mount is under way when the gate goes.
             try await Task.sleep(for: .milliseconds(200))
@@ -194,7 +194,7 @@ import Testing
             gate.dropConnection()
             #expect(await off { gate.waitConnected(after: connections) })
             // The new gate says that it has no images, which the agent reads only when the image is mounted.
-            workshop.registry.resume()
+            fixture.registry.resume()
             _ = try await mounted
             #expect(await off { gate.releaseLists() })
             // This waits until the agent is in step with the gate.
@@ -204,39 +204,39 @@ import Testing
     }
 
     @Test func anImageThatTakesTheRoomOfAnotherIsReadThoughBothHaveTheSameData() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 3)
         let raw = random.compressibleBytes(2 << 20)
         func push(_ tag: String, _ bootstrap: UInt8) async throws -> TestImage {
             try await TestImage.push(
-                raw, to: "\(workshop.host)/test/shared:\(tag)", compressed: false, bootstrap: bootstrap,
-                host: workshop.host)
+                raw, to: "\(fixture.host)/test/shared:\(tag)", compressed: false, bootstrap: bootstrap,
+                host: fixture.host)
         }
         let (old, new) = (try await push("1", 1), try await push("2", 2))
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: old.reference))
-            await expect(workshop.gate, old, 0..<2)
+            await expect(fixture.gate, old, 0..<2)
             _ = try await agent.service.umount(UmountRequest(manifestDigest: old.manifest))
-            workshop.gate.failWrites(UInt32(ENOSPC))
+            fixture.gate.failWrites(UInt32(ENOSPC))
             _ = try await agent.service.mount(MountRequest(reference: new.reference))
             #expect(try await agent.service.images().images.map(\.manifestDigest) == [new.manifest])
-            await expect(workshop.gate, new, 0..<4)
+            await expect(fixture.gate, new, 0..<4)
         }
     }
 
     @Test func aNameStandsForTheOldImageUntilTheNewOneIsHere() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 4)
-        let old = try await image(random.compressibleBytes(1 << 20), "moving", on: workshop.registry)
-        try await workshop.run { agent in
+        let old = try await image(random.compressibleBytes(1 << 20), "moving", on: fixture.registry)
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: old.reference))
-            workshop.gate.setInUse(old.manifest, true)
-            let new = try await image(random.compressibleBytes(1 << 20), "moving", on: workshop.registry)
-            workshop.gate.failWrites(UInt32(ENOSPC))
+            fixture.gate.setInUse(old.manifest, true)
+            let new = try await image(random.compressibleBytes(1 << 20), "moving", on: fixture.registry)
+            fixture.gate.failWrites(UInt32(ENOSPC))
             await #expect(throws: (any Error).self) {
                 try await agent.service.mount(MountRequest(reference: new.reference))
             }
-            workshop.registry.stop()
+            fixture.registry.stop()
             let found = try await agent.service.mount(MountRequest(reference: new.reference))
             #expect(found.manifestDigest == old.manifest)
         }

@@ -16,23 +16,23 @@ import Testing
 
 /// Images whose sources are gone: real registries, a gate in memory.
 @Suite(.timeLimit(.minutes(3))) struct LostSourceTests {
-    private let workshop: Workshop
+    private let fixture: AgentFixture
     private let raw: [UInt8]
     private let image: TestImage
 
     init() async throws {
-        workshop = try Workshop()
+        fixture = try AgentFixture()
         var random: SeededGenerator = SeededGenerator(seed: 5)
         raw = random.bytes(1 << 20)
-        image = try await TestImage.push(raw, to: "\(workshop.host)/test/app:1", compressed: true, host: workshop.host)
+        image = try await TestImage.push(raw, to: "\(fixture.host)/test/app:1", compressed: true, host: fixture.host)
     }
 
     private func read(_ chunk: Int) async -> FakeGate.Read {
-        await off { [workshop, image] in workshop.gate.read(image.blob, image.range(chunk..<chunk + 1)) }
+        await off { [fixture, image] in fixture.gate.read(image.blob, image.range(chunk..<chunk + 1)) }
     }
 
     private func deleteRepository() throws {
-        try Command.run("rm", "-r", workshop.registry.dataDirectory + "/docker/registry/v2/repositories/test/app")
+        try Command.run("rm", "-r", fixture.registry.dataDirectory + "/docker/registry/v2/repositories/test/app")
     }
 
     private func check(_ agent: AgentRuntime) async throws -> DoctorCheck {
@@ -40,7 +40,7 @@ import Testing
     }
 
     @Test func anImageThatCannotBeCompletedIsNamedUntilItsSourceIsBack() async throws {
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(try await check(agent).status == .ok)
             try deleteRepository()
@@ -52,7 +52,7 @@ import Testing
             #expect(events.map(\.subject) == [image.reference] && events.first?.count == 1)
             #expect(agent.metrics.strandedImages.value == 1)
 
-            _ = try await TestImage.push(raw, to: image.reference, compressed: true, host: workshop.host)
+            _ = try await TestImage.push(raw, to: image.reference, compressed: true, host: fixture.host)
             #expect(await read(2) == .bytes(image.bytes(image.range(2..<3))))
             // The gate releases the reader before the agent learns that the chunk was accepted.
             #expect(try await Wait.eventually(.seconds(20)) { try await check(agent).status == .ok })
@@ -63,32 +63,32 @@ import Testing
 
     @Test func aRepositoryThatOnlyTheMirrorHasSeenIsASourceAfterARestartToo() async throws {
         let base: TestImage = try await TestImage.push(
-            raw, to: "\(workshop.host)/test/base:1", compressed: true, host: workshop.host)
-        let settings: AgentSettings = workshop.settings {
-            ($0.mirror.enabled, $0.mirror.listen.port, $0.mirror.registries) = (true, 0, [workshop.host])
+            raw, to: "\(fixture.host)/test/base:1", compressed: true, host: fixture.host)
+        let settings: AgentSettings = fixture.settings {
+            ($0.mirror.enabled, $0.mirror.listen.port, $0.mirror.registries) = (true, 0, [fixture.host])
         }
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let port = try #require(agent.mirror?.port)
             try Command.run(
                 "curl", "-sf", "--noproxy", "*", "-o", "/dev/null",
-                "http://127.0.0.1:\(port)/v2/test/base/manifests/\(base.manifest)?ns=\(workshop.host)")
+                "http://127.0.0.1:\(port)/v2/test/base/manifests/\(base.manifest)?ns=\(fixture.host)")
             try deleteRepository()
             #expect(await read(1) == .bytes(image.bytes(image.range(1..<2))))
             let origins: [CatalogueOrigin]? = try await agent.images.dependencies.catalogue.image(image.manifest)?
                 .origins
-            #expect(origins?.map(\.repository) == ["\(workshop.host)/test/app"], "they decide how the image is shared")
+            #expect(origins?.map(\.repository) == ["\(fixture.host)/test/app"], "they decide how the image is shared")
         }
-        try await workshop.run { _ in #expect(await read(2) == .bytes(image.bytes(image.range(2..<3)))) }
+        try await fixture.run { _ in #expect(await read(2) == .bytes(image.bytes(image.range(2..<3)))) }
     }
 
     @Test func theImageOfAContainerIsCompletedWithoutTheDelayOfOtherMounts() async throws {
-        let settings: AgentSettings = workshop.settings { $0.hydrate.delay = .seconds(3600) }
-        try await workshop.run(settings) { agent in
+        let settings: AgentSettings = fixture.settings { $0.hydrate.delay = .seconds(3600) }
+        try await fixture.run(settings) { agent in
             _ = try await agent.service.containerImage(
                 ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))
             let chunks: UInt64 = try #require(try await agent.service.images().images.first?.blobs.first?.chunks)
-            let (gate, blob): (FakeGate, Digest) = (workshop.gate, image.blob)
+            let (gate, blob): (FakeGate, Digest) = (fixture.gate, image.blob)
             let isComplete: Bool = await off { gate.waitResident(blob, Int(chunks)) }
             #expect(isComplete)
         }

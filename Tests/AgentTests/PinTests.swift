@@ -11,18 +11,18 @@ import Testing
 
 @Suite("Pinned images", .timeLimit(.minutes(2)))
 struct PinTests {
-    private func image(_ workshop: Workshop, _ name: String, seed: UInt64) async throws -> TestImage {
+    private func image(_ fixture: AgentFixture, _ name: String, seed: UInt64) async throws -> TestImage {
         var random = SeededGenerator(seed: seed)
         return try await TestImage.push(
-            random.compressibleBytes(1 << 20), to: "\(workshop.host)/test/\(name):1", compressed: false,
-            host: workshop.host)
+            random.compressibleBytes(1 << 20), to: "\(fixture.host)/test/\(name):1", compressed: false,
+            host: fixture.host)
     }
 
     @Test("who was told that an image is pinned has it, whatever is collected meanwhile")
     func race() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop, "raced", seed: 1)
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture, "raced", seed: 1)
+        try await fixture.run { agent in
             for _ in 0..<10 {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
                 #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
@@ -38,10 +38,10 @@ struct PinTests {
 
     @Test("gc and image rm wait for an image that another operation holds", arguments: ["gc", "dry run", "rm"])
     func busy(command: String) async throws {
-        let workshop: Workshop = try Workshop()
-        let image: TestImage = try await image(workshop, "held", seed: 1)
+        let fixture: AgentFixture = try AgentFixture()
+        let image: TestImage = try await image(fixture, "held", seed: 1)
         let (reference, digest): (String, Digest) = (image.reference, image.manifest)
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: reference))
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: digest)).released)
             // The takeover after a restart holds each image in this way.
@@ -68,11 +68,11 @@ struct PinTests {
 
     @Test("pinned images stay, also after a restart, and nothing is removed while the pins are unknown")
     func collection() async throws {
-        let workshop = try Workshop()
-        let kept = try await image(workshop, "kept", seed: 1)
-        let other = try await image(workshop, "other", seed: 2)
+        let fixture = try AgentFixture()
+        let kept = try await image(fixture, "kept", seed: 1)
+        let other = try await image(fixture, "other", seed: 2)
         let everything = GarbageRequest(dryRun: false)
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             for image in [kept, other] {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
                 #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
@@ -80,11 +80,11 @@ struct PinTests {
             let reply = try await agent.service.pin(PinRequest(reference: kept.reference, pinned: true))
             #expect(reply.manifestDigest == kept.manifest && reply.pinned)
             let missing = await #expect(throws: ControlError.self) {
-                try await agent.service.pin(PinRequest(reference: "\(workshop.host)/test/none:1", pinned: true))
+                try await agent.service.pin(PinRequest(reference: "\(fixture.host)/test/none:1", pinned: true))
             }
             #expect(missing?.code == .notFound)
         }
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             let removed = try await agent.service.collectGarbage(everything).removed
             #expect(removed.map(\.manifestDigest) == [other.manifest])
             #expect(try await agent.service.images().images.map(\.pinned) == [true])
@@ -93,7 +93,7 @@ struct PinTests {
 
             // The catalogue is broken while chunkd runs.
             let script = "import sqlite3,sys; sqlite3.connect(sys.argv[1]).execute('DROP TABLE reference')"
-            try Command.run("python3", "-c", script, workshop.state + "/agent/catalogue.sqlite")
+            try Command.run("python3", "-c", script, fixture.state + "/agent/catalogue.sqlite")
             let error = await #expect(throws: ControlError.self) {
                 try await agent.service.collectGarbage(everything)
             }

@@ -16,12 +16,12 @@ import Testing
 /// A port that another process has stops nothing but what is served there.
 @Suite(.timeLimit(.minutes(2))) struct PortTests {
     @Test func aTakenPortEndsNothingAndIsServedWhenItIsFree() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let authority = try await TestAuthority.make()
         let files = try await authority.files("node")
         let ports = try (0..<4).map { _ in try Ports.free() }
         var others = try ports.map { try LoopbackListener.listen($0) }
-        let settings = workshop.settings { settings in
+        let settings = fixture.settings { settings in
             func address(_ port: UInt16) -> AgentSettings.ListenAddress {
                 AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
             }
@@ -32,11 +32,11 @@ import Testing
             settings.cluster.caFile = files.bundle
             settings.cluster.trustDomain = "\(authority.trustDomain)"
             settings.mirror.enabled = true
-            settings.mirror.registries = [workshop.host]
+            settings.mirror.registries = [fixture.host]
             settings.mirror.listen = address(ports[2])
             settings.hub.listen = address(ports[3])
         }
-        try await workshop.run(settings) { runtime in
+        try await fixture.run(settings) { runtime in
             let serving = runtime.metrics.serving
             for port in ServedPort.Name.allCases {
                 #expect(serving.listening[port.rawValue].value == 0, "\(port)")
@@ -59,13 +59,13 @@ import Testing
     }
 
     @Test func chunkgateIsGivenThePortsToKeep() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let port = try Ports.free()
-        let settings = workshop.settings {
+        let settings = fixture.settings {
             $0.metricsAddress = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
         }
-        try await workshop.run(settings) { _ in
-            let gate = workshop.gate
+        try await fixture.run(settings) { _ in
+            let gate = fixture.gate
             #expect(await off { Wait.until(.seconds(20)) { gate.keptPorts.count == 1 } })
         }
         // chunkd has ended, and no other process can take its port.

@@ -14,25 +14,25 @@ import Testing
 
 @Suite("Preheating", .timeLimit(.minutes(2)))
 struct PreheatTests {
-    private let workshop: Workshop
+    private let fixture: AgentFixture
 
-    init() throws { workshop = try Workshop() }
+    init() throws { fixture = try AgentFixture() }
 
     private func push(_ name: String, seed: UInt64, mebibytes: Int = 1) async throws -> TestImage {
         var random = SeededGenerator(seed: seed)
         return try await TestImage.push(
-            random.bytes(mebibytes << 20), to: "\(workshop.host)/test/\(name):1", compressed: false, host: workshop.host
+            random.bytes(mebibytes << 20), to: "\(fixture.host)/test/\(name):1", compressed: false, host: fixture.host
         )
     }
 
     private func listing(_ references: String...) throws -> AgentSettings {
         let entries = try references.map { PreheatEntry(image: try Reference($0)) }
-        return workshop.settings { $0.preheat.images = entries }
+        return fixture.settings { $0.preheat.images = entries }
     }
 
     @discardableResult
     private func replace(_ name: String, _ text: String) throws -> String {
-        let path = workshop.directory.path + "/" + name
+        let path = fixture.directory.path + "/" + name
         try Directory.replaceFile(path, Array(text.utf8))
         return path
     }
@@ -55,10 +55,10 @@ struct PreheatTests {
     @Test("holds outlast restarts, outages and damaged files, and end with their entries, independently of pins")
     func holds() async throws {
         let (one, two) = (try await push("one", seed: 1), try await push("two", seed: 2))
-        let both = try listing(one.reference, "\(workshop.host)/test/two@\(two.manifest)")
-        try await workshop.run(both) { agent in
+        let both = try listing(one.reference, "\(fixture.host)/test/two@\(two.manifest)")
+        try await fixture.run(both) { agent in
             try await wait(agent, for: [.ready, .ready])
-            #expect(workshop.gate.resident(one.blob) == one.chunkCount)
+            #expect(fixture.gate.resident(one.blob) == one.chunkCount)
             _ = try await agent.service.pin(PinRequest(reference: one.reference, pinned: false))
             #expect(try await collect(agent).isEmpty)
             _ = try await agent.service.pin(PinRequest(reference: "\(two.manifest)", pinned: true))
@@ -67,33 +67,33 @@ struct PreheatTests {
             }
             #expect(refusal?.message.contains("is preheated") == true)
         }
-        workshop.registry.stop()
-        try await workshop.run(both) { agent in
+        fixture.registry.stop()
+        try await fixture.run(both) { agent in
             #expect(try await collect(agent).isEmpty)
             try await wait(agent, for: [.ready, .ready]) { $0.images[0].error != nil && $0.images[1].error == nil }
         }
-        try await workshop.run(workshop.settings { $0.preheat.file = "/nonexistent" }) { agent in
+        try await fixture.run(fixture.settings { $0.preheat.file = "/nonexistent" }) { agent in
             try await wait(agent, for: []) { $0.error != nil }
             #expect(try await collect(agent).isEmpty)
         }
         try replace("state/agent/preheat.json", "{")
-        try await workshop.run(both) { agent in
+        try await fixture.run(both) { agent in
             #expect(try await collect(agent).isEmpty)
             try await wait(agent, for: [.ready, .ready])
         }
-        let removed = try await workshop.run { try await collect($0) }
+        let removed = try await fixture.run { try await collect($0) }
         #expect(removed == [one.manifest])
     }
 
     @Test("the list and the labels follow their files, and an invalid list changes nothing")
     func files() async throws {
         let image = try await push("selected", seed: 1)
-        var settings = workshop.settings { $0.preheat.zoneLabel = "zone" }
-        settings.preheat.labelsFile = workshop.directory.path + "/labels"
+        var settings = fixture.settings { $0.preheat.zoneLabel = "zone" }
+        settings.preheat.labelsFile = fixture.directory.path + "/labels"
         settings.preheat.file = try replace(
             "list",
             "- {image: '\(image.reference)', nodeSelector: {pool: gpu}}\n- {image: '\(image.reference)', zones: [b]}")
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             try await wait(agent, for: [.pending]) { $0.images[0].error?.contains("labels") == true }
             try replace("labels", "pool=gpu\nzone=a\n")
             try await wait(agent, for: [.ready])
@@ -112,24 +112,24 @@ struct PreheatTests {
         let image = try await push("large", seed: 1)
         var settings = try listing(image.reference)
         settings.quota.minFreePercent = 100
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             try await wait(agent, for: [.failed]) { $0.images[0].error?.contains("quota.minFree") == true }
-            #expect(workshop.gate.resident(image.blob) == 0)
+            #expect(fixture.gate.resident(image.blob) == 0)
         }
     }
 
     @Test("a missing image is retried, and a moved tag releases the old image only when the new one is complete")
     func movingTag() async throws {
-        var settings = try listing("\(workshop.host)/test/moving:1")
+        var settings = try listing("\(fixture.host)/test/moving:1")
         settings.preheat.refresh = .milliseconds(100)
         settings.quota.highWaterBytes = 3 << 20
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             try await wait(agent, for: [.failed]) { $0.images[0].retryUnixSeconds != nil }
             let first = try await push("moving", seed: 1)
             try await wait(agent, for: [.ready])
             let large = try await push("moving", seed: 2, mebibytes: 4)
             try await wait(agent, for: [.failed]) { $0.images[0].error?.contains("quota.highWater") == true }
-            #expect(workshop.gate.resident(large.blob) == 0)
+            #expect(fixture.gate.resident(large.blob) == 0)
             #expect(try await collect(agent).isEmpty)
             let last = try await push("moving", seed: 3).manifest
             try await wait(agent, for: [.ready]) { $0.images[0].manifestDigest == last }

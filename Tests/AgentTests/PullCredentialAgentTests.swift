@@ -16,19 +16,19 @@ import Testing
 
 @Suite("The agent with the credentials of pulls", .serialized, .timeLimit(.minutes(2))) struct PullCredentialAgentTests
 {
-    let workshop: Workshop
+    let fixture: AgentFixture
     let credential: RegistryCredential = .password(username: "u", password: "p")
 
-    init() throws { workshop = try Workshop() }
+    init() throws { fixture = try AgentFixture() }
 
     /// Runs an agent that mirrors every registry, configured as the program configures it.
     private func run(
         _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (AgentRuntime) async throws -> Void
     ) async throws {
-        let settings: AgentSettings = workshop.settings { settings in
+        let settings: AgentSettings = fixture.settings { settings in
             (settings.mirror.enabled, settings.mirror.registries, settings.mirror.listen.port) = (true, ["*"], 0)
             settings.credentials.fromPulls = .disk
-            settings.hostsDirectory = workshop.directory.path + "/certs.d"
+            settings.hostsDirectory = fixture.directory.path + "/certs.d"
             settings.registriesDirectory = ""
             change(&settings)
         }
@@ -77,13 +77,13 @@ import Testing
         try await run({ ($0.credentials.fromPulls, $0.hostsDirectory) = (.off, "") }) {
             (agent: AgentRuntime) async throws in
             await agent.forgetUnneededCredentials()
-            #expect(!Directory.exists(workshop.state + "/agent/pull-credentials.json"))
+            #expect(!Directory.exists(fixture.state + "/agent/pull-credentials.json"))
             #expect(await !agent.registry.isAnonymous(image.pulled))
         }
     }
 
     @Test("a public image stays public when a pull has credentials") func publicImage() async throws {
-        let image: OCIImage = try await OCIImage.push(to: workshop.registry, "a", layers: [1000])
+        let image: OCIImage = try await OCIImage.push(to: fixture.registry, "a", layers: [1000])
         try await run { (agent: AgentRuntime) async throws in
             #expect(await pull(image, agent, MirrorRig.good) == 200)
             #expect(await agent.registry.isAnonymous(image.pulled))
@@ -91,10 +91,10 @@ import Testing
     }
 
     @Test("behind a proxy with credentials only named registries are mirrored") func proxy() async throws {
-        let image: OCIImage = try await OCIImage.push(to: workshop.registry, "a", layers: [1000])
-        for (registries, status) in [(["*"], 404), (["*", workshop.host], 200)] {
+        let image: OCIImage = try await OCIImage.push(to: fixture.registry, "a", layers: [1000])
+        for (registries, status) in [(["*"], 404), (["*", fixture.host], 200)] {
             // Loopback registries are always reached directly, so nothing connects to the proxy.
-            try await run({ ($0.proxy.https, $0.mirror.registries) = ("http://u:p@\(workshop.host)", registries) }) {
+            try await run({ ($0.proxy.https, $0.mirror.registries) = ("http://u:p@\(fixture.host)", registries) }) {
                 (agent: AgentRuntime) async throws in
                 #expect(await pull(image, agent) == status)
             }
@@ -104,8 +104,8 @@ import Testing
     @Test("credentials are kept while an image of their repository is incomplete") func deletion() async throws {
         var random: SeededGenerator = SeededGenerator(seed: 1)
         let image: TestImage = try await TestImage.push(
-            random.bytes(1 << 20), to: "\(workshop.host)/app:1", compressed: false, host: workshop.host)
-        let repositories: [Reference] = [try Reference(image.reference), try Reference("\(workshop.host)/unused")]
+            random.bytes(1 << 20), to: "\(fixture.host)/app:1", compressed: false, host: fixture.host)
+        let repositories: [Reference] = [try Reference(image.reference), try Reference("\(fixture.host)/unused")]
         func stored(_ agent: AgentRuntime) async -> [Bool] {
             await agent.forgetUnneededCredentials()
             var result: [Bool] = []
@@ -116,12 +116,12 @@ import Testing
         }
         try await run { (agent: AgentRuntime) async throws in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
-            workshop.registry.pause()
+            fixture.registry.pause()
             for repository in repositories {
                 await agent.registry.pullCredentials?.store(credential, for: repository, now: 0)
             }
             #expect(await Wait.eventually(.seconds(30)) { await stored(agent) == [true, false] })
-            workshop.registry.resume()
+            fixture.registry.resume()
             _ = try await agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
         }
         try await run { (agent: AgentRuntime) async throws in

@@ -44,12 +44,12 @@ struct PullFallbackTests {
 
     @Test("the outcome of a pull is a value, whatever has failed")
     func outcomes() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let native = try await TestImage.push(
-            [1, 2, 3], to: "\(workshop.host)/test/native:1", compressed: true, host: workshop.host)
-        let odd = try await push(.unknownLayer, to: workshop.host)
-        workshop.gate.setIndexerAuthorities(1)
-        try await workshop.run { agent in
+            [1, 2, 3], to: "\(fixture.host)/test/native:1", compressed: true, host: fixture.host)
+        let odd = try await push(.unknownLayer, to: fixture.host)
+        fixture.gate.setIndexerAuthorities(1)
+        try await fixture.run { agent in
             func outcome(_ digest: Digest, _ reference: String) async throws -> PullOutcome {
                 let request = ContainerPullRequest(manifestDigest: digest, reference: reference)
                 return try await agent.service.pullForContainers(request) { _ in }.outcome
@@ -58,7 +58,7 @@ struct PullFallbackTests {
             #expect(first == .mounted)
             #expect(try await outcome(odd.manifestDigest, odd.reference) == .leftToContainerd)
             #expect(try await outcome(SHA256.hash([1]), native.reference) == .undecided)
-            workshop.registry.stop()
+            fixture.registry.stop()
             #expect(try await outcome(SHA256.hash([2]), native.reference) == .registrySilent)
             for result in [ContainerImageResult.mounted, .oci, .undecided, .postponed] {
                 #expect(agent.metrics.containerImages[result.rawValue].value == 1, "\(result)")
@@ -68,10 +68,10 @@ struct PullFallbackTests {
 
     @Test("the download of a native image outlives a cancelled request")
     func cancelledRequest() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let native = try await TestImage.push(
-            [1, 2, 3], to: "\(workshop.host)/test/native:1", compressed: true, host: workshop.host)
-        try await workshop.run { agent in
+            [1, 2, 3], to: "\(fixture.host)/test/native:1", compressed: true, host: fixture.host)
+        try await fixture.run { agent in
             let images = agent.images
             let request = ContainerPullRequest(manifestDigest: native.manifest, reference: native.reference)
             // The lock delays the download until the request has been cancelled.
@@ -93,13 +93,13 @@ struct PullFallbackTests {
 
     @Test("an ordinary image that chunkd cannot use is left to containerd", arguments: Fault.allCases)
     func oci(_ fault: Fault) async throws {
-        let workshop: Workshop = try Workshop()
-        let request: ContainerImageRequest = try await push(fault, to: workshop.host)
-        workshop.gate.setIndexerAuthorities(1)
-        try await workshop.run { agent in
+        let fixture: AgentFixture = try AgentFixture()
+        let request: ContainerImageRequest = try await push(fault, to: fixture.host)
+        fixture.gate.setIndexerAuthorities(1)
+        try await fixture.run { agent in
             let error: ControlError? = await refusal(agent, request)
             #expect(error?.code.httpStatus == 422 && error?.message.contains("chunkd cannot pull it") == true)
-            workshop.registry.stop()
+            fixture.registry.stop()
             #expect(await refusal(agent, request)?.code.httpStatus == 422, "it is known to be ordinary")
         }
     }
@@ -111,10 +111,10 @@ struct PullFallbackTests {
 
     @Test("without a manifest, the first layer shows that containerd can pull an image")
     func withoutManifest() async throws {
-        let workshop: Workshop = try Workshop()
+        let fixture: AgentFixture = try AgentFixture()
         let registry: PythonServer = try PythonServer.start(module: "failing_registry")
-        workshop.gate.setIndexerAuthorities(1)
-        try await workshop.run(others: [registry.host]) { agent in
+        fixture.gate.setIndexerAuthorities(1)
+        try await fixture.run(others: [registry.host]) { agent in
             for status in [503, 429, 0] {
                 let error: ControlError? = await refusal(agent, request("\(registry.host)/\(status)/app:1"))
                 #expect(error?.code.httpStatus == 422, "\(status)")
@@ -124,15 +124,15 @@ struct PullFallbackTests {
 
     @Test("Docker Hub is asked for a manifest once the node trusts an indexer, and not after a 429")
     func dockerHub() async throws {
-        let workshop: Workshop = try Workshop()
+        let fixture: AgentFixture = try AgentFixture()
         let registry: PythonServer = try PythonServer.start(module: "failing_registry")
-        try await workshop.run(dockerHub: registry.host) { agent in
+        try await fixture.run(dockerHub: registry.host) { agent in
             func asksForManifest(_ name: String) async -> Bool {
                 #expect(await refusal(agent, request("docker.io/429/\(name):1"))?.code.httpStatus == 422)
                 return registry.log.contains("/429/\(name)/manifests/")
             }
             #expect(await !asksForManifest("untrusting"))
-            workshop.gate.setIndexerAuthorities(1)
+            fixture.gate.setIndexerAuthorities(1)
             #expect(await asksForManifest("trusting"))
             #expect(await !asksForManifest("limited"))
         }
@@ -140,10 +140,10 @@ struct PullFallbackTests {
 
     @Test("refused credentials and an unknown authority are named in one event, with their cure")
     func causes() async throws {
-        let workshop: Workshop = try Workshop()
+        let fixture: AgentFixture = try AgentFixture()
         let closed: RegistryFixture = try RegistryFixture.start(auth: .password)
         let unknown: RegistryFixture = try RegistryFixture.start(tls: true)
-        try await workshop.run(others: [closed.host]) { agent in
+        try await fixture.run(others: [closed.host]) { agent in
             for (host, cure) in [(closed.host, "imagePullSecrets"), (unknown.host, "caFile")] {
                 let reference: String = "\(host)/test/app:1"
                 #expect(await refusal(agent, request(reference))?.code.httpStatus == 502)

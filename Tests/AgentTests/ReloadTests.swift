@@ -13,18 +13,18 @@ import Testing
 struct ReloadTests {
     @Test("registries, limits and quota hold at once")
     func holds() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 1)
         let image = try await TestImage.push(
-            random.compressibleBytes(1 << 20), to: "\(workshop.host)/test/reload:1", compressed: false,
-            host: workshop.host)
-        let old = workshop.settings { $0.limits.downloadBytesPerSecond = 8 << 20 }
-        try await workshop.run(old) { agent in
+            random.compressibleBytes(1 << 20), to: "\(fixture.host)/test/reload:1", compressed: false,
+            host: fixture.host)
+        let old = fixture.settings { $0.limits.downloadBytesPerSecond = 8 << 20 }
+        try await fixture.run(old) { agent in
             func take(_ registry: HostConfiguration, _ change: (inout AgentSettings) -> Void) async {
                 var new = old
                 change(&new)
                 let configuration = RegistryConfiguration(
-                    hosts: [workshop.host: registry], retry: RetryPolicy(maxAttempts: 1))
+                    hosts: [fixture.host: registry], retry: RetryPolicy(maxAttempts: 1))
                 await agent.reload(.init(settings: new, registry: configuration), from: old)
             }
             // A call's limit that the file does not speak of stays.
@@ -50,18 +50,18 @@ struct ReloadTests {
 
     @Test("the rest of mounted images is fetched once that is allowed")
     func hydration() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 2)
         let image = try await TestImage.push(
-            random.compressibleBytes(2 << 20), to: "\(workshop.host)/test/rest:1", compressed: false,
-            host: workshop.host)
-        let old = workshop.settings(without: [.hydration])
-        try await workshop.run(old) { agent in
+            random.compressibleBytes(2 << 20), to: "\(fixture.host)/test/rest:1", compressed: false,
+            host: fixture.host)
+        let old = fixture.settings(without: [.hydration])
+        try await fixture.run(old) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             var new = old
             new.hydrate.enabled = true
             new.hydrate.delay = .zero
-            let registry = RegistryConfiguration(hosts: [workshop.host: HostConfiguration(usesPlainHTTP: true)])
+            let registry = RegistryConfiguration(hosts: [fixture.host: HostConfiguration(usesPlainHTTP: true)])
             await agent.reload(.init(settings: new, registry: registry), from: old)
             let isComplete = await Wait.eventually(.seconds(30)) {
                 let blob = (try? await agent.service.images())?.images.first?.blobs.first
@@ -73,18 +73,18 @@ struct ReloadTests {
 
     @Test("images of chosen repositories are fetched as a whole at once, and no others")
     func whole() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 3)
         var images: [TestImage] = []
         for name in ["batch", "other"] {
             images.append(
                 try await TestImage.push(
-                    random.compressibleBytes(2 << 20), to: "\(workshop.host)/test/\(name):1", compressed: false,
-                    host: workshop.host))
+                    random.compressibleBytes(2 << 20), to: "\(fixture.host)/test/\(name):1", compressed: false,
+                    host: fixture.host))
         }
-        let pattern = try #require(RepositoryPattern("\(workshop.host)/test/batch"))
-        let settings = workshop.settings(without: [.hydration]) { $0.hydrate.wholeImages = [pattern] }
-        try await workshop.run(settings) { agent in
+        let pattern = try #require(RepositoryPattern("\(fixture.host)/test/batch"))
+        let settings = fixture.settings(without: [.hydration]) { $0.hydrate.wholeImages = [pattern] }
+        try await fixture.run(settings) { agent in
             for image in images.reversed() {
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
             }
@@ -99,16 +99,16 @@ struct ReloadTests {
 
     @Test("the doctor says of each registry how it is reached and what becomes of its login")
     func doctor() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let locked = try RegistryFixture.start(auth: .password)
         let gone = "127.0.0.1:\(try Ports.free())"
-        let old = workshop.settings()
-        try await workshop.run(old) { agent in
+        let old = fixture.settings()
+        try await fixture.run(old) { agent in
             func checks(password: String) async throws -> [String: DoctorCheck] {
                 let login = RegistryCredential.password(username: "u", password: password)
                 let registry = RegistryConfiguration(
                     hosts: [
-                        workshop.host: HostConfiguration(usesPlainHTTP: true),
+                        fixture.host: HostConfiguration(usesPlainHTTP: true),
                         locked.host: HostConfiguration(usesPlainHTTP: true, credential: login),
                         gone: HostConfiguration(usesPlainHTTP: true),
                     ])
@@ -117,7 +117,7 @@ struct ReloadTests {
                 return Dictionary(uniqueKeysWithValues: checks.map { ($0.name, $0) })
             }
             let right = try await checks(password: "p")
-            #expect(right["registry \(workshop.host)"]?.found == "answers (plain HTTP), requires no credentials")
+            #expect(right["registry \(fixture.host)"]?.found == "answers (plain HTTP), requires no credentials")
             let accepted = right["registry \(locked.host)"]
             #expect(accepted?.status == .ok && accepted?.found.contains("accepts the password of u from") == true)
             let silent = right["registry \(gone)"]

@@ -16,46 +16,46 @@ import Testing
 @Suite(.timeLimit(.minutes(3))) struct RestartTests {
     /// The repository is not among the layer's last sources, and its image is unlikely to be taken over first.
     @Test func aWaitingReaderIsServedThroughTheOneImageWhoseRepositoryIsLeft() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 8)
         let raw: [UInt8] = random.bytes(1 << 19)
         var images: [TestImage] = []
         for number: UInt8 in 0..<20 {
             images.append(
                 try await TestImage.push(
-                    raw, to: "\(workshop.host)/app\(number):1", compressed: false, bootstrap: number,
-                    host: workshop.host))
+                    raw, to: "\(fixture.host)/app\(number):1", compressed: false, bootstrap: number,
+                    host: fixture.host))
         }
-        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+        try await fixture.run(fixture.onlyWhatIsRead) { agent in
             for image in images { _ = try await agent.service.mount(MountRequest(reference: image.reference)) }
         }
-        let repositories: String = workshop.registry.dataDirectory + "/docker/registry/v2/repositories"
+        let repositories: String = fixture.registry.dataDirectory + "/docker/registry/v2/repositories"
         for number in 1..<20 { try Command.run("rm", "-r", "\(repositories)/app\(number)") }
-        let (gate, image) = (workshop.gate, images[0])
+        let (gate, image) = (fixture.gate, images[0])
         let reader = Task { await off { gate.read(image.blob, image.range(1..<2), within: .seconds(60)) } }
         #expect(await off { Wait.until(.seconds(20)) { gate.hasReaders } })
-        try await workshop.run(workshop.onlyWhatIsRead) { _ in
+        try await fixture.run(fixture.onlyWhatIsRead) { _ in
             #expect(await reader.value == .bytes(image.bytes(image.range(1..<2))))
         }
     }
 
     @Test func aWaitingReaderNeedsNoOtherImageAndRemovalsLeaveNothing() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 9)
         var images: [TestImage] = []
         for number in 0..<18 {
             images.append(
                 try await TestImage.push(
-                    random.bytes(4096), to: "\(workshop.host)/app:\(number)", compressed: false, host: workshop.host))
+                    random.bytes(4096), to: "\(fixture.host)/app:\(number)", compressed: false, host: fixture.host))
         }
-        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+        try await fixture.run(fixture.onlyWhatIsRead) { agent in
             for image in images { _ = try await agent.service.mount(MountRequest(reference: image.reference)) }
         }
         // In the order of digests, it would be the last.
-        let (gate, last) = (workshop.gate, try #require(images.max { $0.manifest < $1.manifest }))
+        let (gate, last) = (fixture.gate, try #require(images.max { $0.manifest < $1.manifest }))
         let others: [Digest] = images.map(\.manifest).filter { $0 != last.manifest }
         gate.holdLists()
-        try await workshop.run(workshop.onlyWhatIsRead) { agent in
+        try await fixture.run(fixture.onlyWhatIsRead) { agent in
             let (locks, table) = (agent.images.locks, agent.images.table)
             let (served, signal) = AsyncStream.makeStream(of: Never.self)
             @ImageActor func block(_ rest: ArraySlice<Digest>) async {
@@ -74,16 +74,16 @@ import Testing
                 _ = try await agent.images.evictor.removeOnRequest(image.manifest, name: image.reference)
             }
             #expect(await table.states.footprint == 0)
-            #expect(try Directory.names(workshop.state + "/agent/content").isEmpty)
+            #expect(try Directory.names(fixture.state + "/agent/content").isEmpty)
         }
     }
 
     @Test func readersWhoHaveWaitedComeBeforePeersButNotForLong() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         let authority = try await TestAuthority.make()
         let files = try await authority.files("node")
         let port = try Ports.free()
-        let settings = workshop.settings { settings in
+        let settings = fixture.settings { settings in
             settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
             settings.cluster.certFile = files.certificate
             settings.cluster.keyFile = files.key
@@ -92,24 +92,24 @@ import Testing
         }
         var random = SeededGenerator(seed: 7)
         let image = try await TestImage.push(
-            random.bytes(1 << 20), to: "\(workshop.host)/test/app:1", compressed: false, host: workshop.host)
-        try await workshop.run(settings) { agent in
+            random.bytes(1 << 20), to: "\(fixture.host)/test/app:1", compressed: false, host: fixture.host)
+        try await fixture.run(settings) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
         }
         // The reader waits for the next process, which waits for a silent registry.
-        let (gate, range) = (workshop.gate, image.range(1..<2))
+        let (gate, range) = (fixture.gate, image.range(1..<2))
         let reader = Task { await off { gate.read(image.blob, range, within: .seconds(60)) } }
         #expect(await off { Wait.until(.seconds(20)) { gate.hasReaders } })
-        workshop.registry.pause()
+        fixture.registry.pause()
         let start = ContinuousClock.now
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             let cluster = try #require(agent.service.cluster)
             let isShared = await off {
                 Wait.until(.seconds(30)) { cluster.blobs.table.withLock { !$0.swarms.isEmpty } }
             }
             #expect(isShared, "peers are not joined while a registry says nothing")
             #expect(ContinuousClock.now - start >= GateSync.readersFirst)
-            workshop.registry.resume()
+            fixture.registry.resume()
             #expect(await reader.value == .bytes(image.bytes(range)))
         }
     }

@@ -41,18 +41,18 @@ import Testing
     }
 
     @Test func damageThatNobodyReadsIsReplaced() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop)
-        let settings = workshop.settings { settings in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture)
+        let settings = fixture.settings { settings in
             settings.scrub.rateBytesPerSecond = nil
             settings.scrub.interval = .milliseconds(200)
         }
-        try await workshop.run(settings) { agent in
+        try await fixture.run(settings) { agent in
             _ = try await agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
-            #expect(workshop.gate.counts.fills == image.chunkCount)
-            workshop.gate.rot(image.blob, 3)
+            #expect(fixture.gate.counts.fills == image.chunkCount)
+            fixture.gate.rot(image.blob, 3)
             let isReplaced = await Wait.eventually(.seconds(20)) {
-                workshop.gate.counts.fills == image.chunkCount + 1
+                fixture.gate.counts.fills == image.chunkCount + 1
             }
             #expect(isReplaced)
             let hasEnded = try await Wait.eventually(.seconds(20)) {
@@ -63,26 +63,26 @@ import Testing
     }
 
     @Test func aReaderOfAnImageThatWasCompleteIsServedAfterDamage() async throws {
-        let workshop = try Workshop()
-        let image = try await image(workshop)
-        try await workshop.run { agent in
+        let fixture = try AgentFixture()
+        let image = try await image(fixture)
+        try await fixture.run { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             _ = try await agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
         }
         // An agent that has never had to know where this image comes from.
-        try await workshop.run { agent in
+        try await fixture.run { agent in
             let known = try await agent.service.images().images
             #expect(known.count == 1)
-            workshop.gate.lose(image.blob, 5)
-            let (blob, range, gate) = (image.blob, image.range(5..<6), workshop.gate)
+            fixture.gate.lose(image.blob, 5)
+            let (blob, range, gate) = (image.blob, image.range(5..<6), fixture.gate)
             let found = await off { gate.read(blob, range) }
             #expect(found == .bytes(image.bytes(range)))
         }
     }
 
-    private func image(_ workshop: Workshop) async throws -> TestImage {
+    private func image(_ fixture: AgentFixture) async throws -> TestImage {
         var random = SeededGenerator(seed: 3)
         return try await TestImage.push(
-            random.bytes(4 << 20), to: "\(workshop.host)/test/scrubbed:1", compressed: false, host: workshop.host)
+            random.bytes(4 << 20), to: "\(fixture.host)/test/scrubbed:1", compressed: false, host: fixture.host)
     }
 }

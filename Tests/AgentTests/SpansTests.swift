@@ -11,22 +11,22 @@ import Testing
 @Suite(.timeLimit(.minutes(2))) struct SpansTests {
     @Test("a miss is a trace: who was asked, how long chunkgate took, and what the reader was told")
     func misses() async throws {
-        let workshop = try Workshop()
+        let fixture = try AgentFixture()
         var random = SeededGenerator(seed: 1)
         let raw = random.compressibleBytes(2 << 20)
         let image = try await TestImage.push(
-            raw, to: "\(workshop.host)/test/spans:1", compressed: true, host: workshop.host)
+            raw, to: "\(fixture.host)/test/spans:1", compressed: true, host: fixture.host)
         // The same bytes in another image: a copy.
         let other = try await TestImage.push(
-            raw, to: "\(workshop.host)/test/other:1", compressed: false, host: workshop.host)
-        let settings = workshop.settings(without: [.hydration, .adaptiveReadAhead]) {
+            raw, to: "\(fixture.host)/test/other:1", compressed: false, host: fixture.host)
+        let settings = fixture.settings(without: [.hydration, .adaptiveReadAhead]) {
             ($0.fetch.deadline, $0.fetch.outageDeadline) = (.seconds(5), .zero)
         }
-        try await workshop.run(settings, attempts: 1) { agent in
+        try await fixture.run(settings, attempts: 1) { agent in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             let read = { (image: TestImage, chunk: Int) in
                 let (blob, range) = (image.blob, image.range(chunk..<chunk + 1))
-                return await off { workshop.gate.read(blob, range) }
+                return await off { fixture.gate.read(blob, range) }
             }
             #expect(try await agent.service.spans(SpansRequest()).traces.isEmpty)
             #expect(await read(image, 3) == .bytes(image.bytes(image.range(3..<4))))
@@ -36,13 +36,13 @@ import Testing
             #expect(miss.parentSpanId == nil && [ask, fill].allSatisfy { $0.parentSpanId == miss.spanId })
             #expect(first.spans.map(\.result) == ["delivered", "resident", "resident"])
             #expect(first.spans.allSatisfy { !$0.isError })
-            #expect(ask.attributes["chunkd.source"] == .text("registry/\(workshop.host)"))
+            #expect(ask.attributes["chunkd.source"] == .text("registry/\(fixture.host)"))
             #expect(
                 miss.attributes == [
                     "chunkd.chunk": .number(3), "chunkd.blob": .text("\(image.blob)"), "chunkd.rank": .text("demand"),
                     "chunkd.image.manifest": .text("\(image.manifest)"),
-                    "chunkd.image.repository": .text("\(workshop.host)/test/spans"),
-                    "chunkd.source": .text("registry/\(workshop.host)"),
+                    "chunkd.image.repository": .text("\(fixture.host)/test/spans"),
+                    "chunkd.source": .text("registry/\(fixture.host)"),
                 ])
             #expect(miss.start <= ask.start && ask.start <= ask.end && ask.end == fill.start && fill.end <= miss.end)
             let now = Int64(WallClock.seconds * 1e9)
@@ -56,10 +56,10 @@ import Testing
 
             // A registry that asks for a pause is asked after each quarter of the deadline. So no request is under way at
             // its end, as one could be with random pauses.
-            workshop.registry.stop()
+            fixture.registry.stop()
             let overloaded = try PythonServer.start(
                 module: "fixed_response", arguments: ["503", "Retry-After: 30", "Content-Length: 0"],
-                port: workshop.registry.port)
+                port: fixture.registry.port)
             defer { overloaded.stop() }
             #expect(await read(image, 6) == .failed(errno: UInt32(EIO)))
             let failed = try #require(try await traces(agent, 3).last)

@@ -11,9 +11,9 @@ import Testing
 @testable import Agent
 
 @Suite(.timeLimit(.minutes(2))) struct VolumeAccessTests {
-    private let workshop: Workshop
+    private let fixture: AgentFixture
 
-    init() throws { workshop = try Workshop() }
+    init() throws { fixture = try AgentFixture() }
 
     private func push(to host: String, _ credential: RegistryCredential? = nil) async throws -> TestImage {
         var random = SeededGenerator(seed: 3)
@@ -37,7 +37,7 @@ import Testing
         let registry = try RegistryFixture.start(auth: .password)
         let credential = RegistryCredential.password(username: "u", password: "p")
         let image = try await push(to: registry.host, credential)
-        let settings = workshop.settings(without: [.hydration]) { $0.registriesDirectory = "" }
+        let settings = fixture.settings(without: [.hydration]) { $0.registriesDirectory = "" }
         var configuration = try settings.registryConfiguration(userAgent: "test", keeping: nil)
         configuration.hosts[registry.host] = .init(
             usesPlainHTTP: true, credential: nodeHasCredentials ? credential : nil)
@@ -56,7 +56,7 @@ import Testing
             for digest in ["\(image.manifest)", image.manifest.short] {
                 #expect(try await refusal(agent, digest) == .invalidRequest)
             }
-            #expect(try await refusal(agent, "\(workshop.host)/test/data@\(image.manifest)") == .notFound)
+            #expect(try await refusal(agent, "\(fixture.host)/test/data@\(image.manifest)") == .notFound)
             // Later downloads use the accepted credentials.
             let rest = try await agent.service.prefetch(PrefetchRequest(reference: "\(image.manifest)")) { _ in }
             #expect(rest.filledChunks == UInt64(image.chunkCount))
@@ -67,23 +67,23 @@ import Testing
     }
 
     @Test func anOutageRefusesAVolumeButNotAMount() async throws {
-        let image = try await push(to: workshop.host)
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        let image = try await push(to: fixture.host)
+        try await fixture.run { (agent: AgentRuntime) async throws in
             #expect(try await refusal(agent, image.reference) == nil)
-            workshop.registry.stop()
+            fixture.registry.stop()
             #expect(try await refusal(agent, image.reference) == .unreachable)
             #expect(try await agent.service.mount(MountRequest(reference: image.reference)).alreadyMounted)
         }
     }
 
     @Test func aCallThatWaitsReportsItsPhase() async throws {
-        let image = try await push(to: workshop.host)
-        try await workshop.run { (agent: AgentRuntime) async throws in
+        let image = try await push(to: fixture.host)
+        try await fixture.run { (agent: AgentRuntime) async throws in
             let phases = Mutex<[String]>([])
-            workshop.registry.pause()
+            fixture.registry.pause()
             let reply = try await agent.service.mountVolume(VolumeRequest(reference: image.reference)) { report in
                 phases.withLock { $0.append(report.phase) }
-                workshop.registry.resume()
+                fixture.registry.resume()
             }
             let first = phases.withLock { $0.first }
             #expect(first == "resolve" && reply.manifestDigest == image.manifest && reply.pinnedReference == nil)

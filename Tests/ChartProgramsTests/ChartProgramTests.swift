@@ -20,14 +20,14 @@ import Testing
 
     private static let daemonSet = "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd"
 
-    private let cluster = StandInCluster()
+    private let cluster = FakeCluster()
     private let output = Output()
     private let root: TemporaryDirectory
-    private let api: StandInAPIServer
+    private let api: FakeAPIServer
 
     init() async throws {
         root = try TemporaryDirectory()
-        api = try await StandInAPIServer(cluster: cluster)
+        api = try await FakeAPIServer(cluster: cluster)
         let path = root.path
         let account = path + "/var/run/secrets/kubernetes.io"
         let folders = ["run/zone", "run/labels", "etc/chunkd/preheat", "etc/chunkd/node", "etc/chunkd/tls", "tmp"]
@@ -55,7 +55,7 @@ import Testing
             """)
         cluster.set("\(Node.path)/a", Fixture.node("a"))
         cluster.set("\(Node.path)/down", Fixture.node("down", taints: [], ready: "Unknown"))
-        for node in ["a", "down"] { cluster.set("\(StandInCluster.pods)/\(node)", Fixture.pod(on: node)) }
+        for node in ["a", "down"] { cluster.set("\(FakeCluster.pods)/\(node)", Fixture.pod(on: node)) }
     }
 
     @Test func aNodeWhoseNetworkAndLabelComeLateLearnsItsZone() async throws {
@@ -101,14 +101,14 @@ import Testing
         defer { task.cancel() }
         try #require(await eventually { output.text.contains("waiting for 1 nodes to pull the image: a") })
         let pulled = #""containerStatuses":[{"name":"pull","imageID":"sha256:1"}],"#
-        cluster.set("\(StandInCluster.pods)/a", Fixture.pod(on: "a", status: pulled))
+        cluster.set("\(FakeCluster.pods)/a", Fixture.pod(on: "a", status: pulled))
         try await task.value
         #expect(output.text.hasSuffix("skipped, not ready: down\ndone\n") && cluster.writes.isEmpty)
     }
 
     @Test func aRollbackSkipsASickNodeAndTakesBackAnUninstall() async throws {
         addAgents()
-        cluster.set("\(StandInCluster.pods)/a", Fixture.pod(on: "a", status: #""phase":"Failed","#))
+        cluster.set("\(FakeCluster.pods)/a", Fixture.pod(on: "a", status: #""phase":"Failed","#))
         cluster.set(
             Self.daemonSet + "-agents",
             """
@@ -123,7 +123,7 @@ import Testing
 
     @Test func aHookDeletesItsTwinThatCannotStart() async throws {
         addAgents()
-        cluster.set("\(StandInCluster.pods)/twin", #"{"metadata":{"name":"twin"},"status":{"phase":"Pending"}}"#)
+        cluster.set("\(FakeCluster.pods)/twin", #"{"metadata":{"name":"twin"},"status":{"phase":"Pending"}}"#)
         try await hook(["JOB": "chunkd-unblock"]).run(["unblock"])
         #expect(cluster.writes.isEmpty)
         try await hook(["JOB": "chunkd-unblock", "JOB_COMPLETION_INDEX": "0"]).run(["unblock"])
@@ -142,7 +142,7 @@ import Testing
         let left = Fixture.pod(
             on: "a", metadata: #""annotations":{"chunkd.dev/leaving":"true"},"#,
             status: #""containerStatuses":[{"name":"gate","ready":true}],"#)
-        cluster.set("\(StandInCluster.pods)/a", left)
+        cluster.set("\(FakeCluster.pods)/a", left)
         try await task.value
         #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 5, "a later one could hit a rollback's hook")
         #expect(output.text.contains("\(Fixture.taint) from your node pools") && output.text.contains("KEY-: a\n"))

@@ -11,7 +11,7 @@ extension EndToEnd {
         /// Each image has one file of this size: more than one range of a whole pull, and than the smallest blob limit.
         private static let size: Int = 9 << 20
 
-        /// A stand-in with the OCI images `test/whole` and `test/lazy`, and a node with credentials for it.
+        /// A fake with the OCI images `test/whole` and `test/lazy`, and a node with credentials for it.
         private final class Setting {
             let profile: HostedRegistry.Profile
             let scratch: ScratchDirectory

@@ -20,7 +20,7 @@ extension EndToEnd {
         }
 
         /// A cluster with containerd on each node; `hosts.toml` is ours alone.
-        private func scene(nodes: Int, isPrivate: Bool = false) throws -> (Cluster, [ContainerRuntime]) {
+        private func fixture(nodes: Int, isPrivate: Bool = false) throws -> (Cluster, [ContainerRuntime]) {
             let cluster = try Cluster(nodes: nodes, settings: Self.settings, hasPrivateRegistry: isPrivate)
             let runtimes = try (1...nodes).map { node in
                 let runtime = try cluster.startContainerd(node, snapshotter: "overlayfs")
@@ -40,7 +40,7 @@ extension EndToEnd {
 
         @Test("three nodes that pull one image at the same instant cost the registry about one copy, and run it")
         func together() async throws {
-            let (cluster, runtimes) = try scene(nodes: 3)
+            let (cluster, runtimes) = try fixture(nodes: 3)
             let image = try cluster.makeContainerImage("app", megabytes: 24)
             let before = try gets(cluster, image)
             try await withThrowingTaskGroup(of: Void.self) { group in
@@ -70,7 +70,7 @@ extension EndToEnd {
 
         @Test("a layer that the registry has lost comes from a peer")
         func lost() async throws {
-            let (cluster, runtimes) = try scene(nodes: 2)
+            let (cluster, runtimes) = try fixture(nodes: 2)
             let image = try cluster.makeContainerImage("app", megabytes: 4)
             _ = try await runtimes[0].pull(image.oci)
             try loseLargeBlobs(cluster)
@@ -92,7 +92,7 @@ extension EndToEnd {
 
         @Test("a private image: the pull's credentials open it, none and wrong ones do not; a peer gives its layers")
         func privateImage() async throws {
-            let (cluster, runtimes) = try scene(nodes: 2, isPrivate: true)
+            let (cluster, runtimes) = try fixture(nodes: 2, isPrivate: true)
             let image = try cluster.makeContainerImage("app", megabytes: 4)
             let (user, password) = try #require(cluster.login)
             func pull(_ number: Int, with password: String) async throws {
@@ -113,7 +113,7 @@ extension EndToEnd {
 
         @Test("chunkd killed in the middle of a layer, and then gone: pulls succeed all the same")
         func killed() async throws {
-            let (cluster, runtimes) = try scene(nodes: 1)
+            let (cluster, runtimes) = try fixture(nodes: 1)
             let image = try cluster.makeContainerImage("app", megabytes: 24)
             try cluster.throttleRegistry()
             let pulling = Task { try await runtimes[0].pull(image.oci) }

@@ -9,13 +9,13 @@ import Testing
 @Suite("A large directory is split into blobs")
 struct BlobSplitTests {
     private static let limit: UInt64 = 4 << 20
-    private let workshop: Workshop
+    private let fixture: BuildFixture
     private let seed: UInt64 = printedSeed()
     private let tree: String
 
     init() throws {
-        workshop = try Workshop("split")
-        tree = try workshop.scratch.makeDirectory("tree")
+        fixture = try BuildFixture("split")
+        tree = try fixture.scratch.makeDirectory("tree")
     }
 
     private func write(_ name: String, bytes: Int, salt: UInt64) throws {
@@ -27,14 +27,14 @@ struct BlobSplitTests {
     private func build(_ tag: String, reusing earlier: String? = nil, limit: UInt64? = Self.limit) async throws
         -> BuildResult
     {
-        try await workshop.build(.directory(tree), tag: tag) {
+        try await fixture.build(.directory(tree), tag: tag) {
             $0.maxBlobSize = limit
             $0.reusedTag = earlier
         }
     }
 
     private func blobSizes(_ tag: String) async throws -> [UInt64] {
-        try await workshop.inspect(tag: tag).layers.filter { $0.mediaType == MediaTypes.blobZstd }.map(\.size)
+        try await fixture.inspect(tag: tag).layers.filter { $0.mediaType == MediaTypes.blobZstd }.map(\.size)
     }
 
     @Test(.enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
@@ -47,7 +47,7 @@ struct BlobSplitTests {
         let sizes: [UInt64] = try await blobSizes("1")
         #expect(sizes.count >= 4 && sizes.allSatisfy { $0 <= Self.limit }, "\(sizes)")
         #expect(result.rawSize < 19 << 20, "a and b have one blob")
-        try await workshop.compare(tree, tag: "1", seed: seed)
+        try await fixture.compare(tree, tag: "1", seed: seed)
         #expect(try await build("2").manifestDigest == result.manifestDigest)
     }
 
@@ -66,7 +66,7 @@ struct BlobSplitTests {
         let third: BuildResult = try await build("3", reusing: "1")
         #expect(third.sentSize < 13_000_000)
         #expect(try await blobSizes("3").allSatisfy { $0 <= Self.limit })
-        try await workshop.compare(tree, tag: "3", seed: seed)
+        try await fixture.compare(tree, tag: "3", seed: seed)
         #expect(try await build("4", reusing: "3").manifestDigest == third.manifestDigest)
     }
 
@@ -82,7 +82,7 @@ struct BlobSplitTests {
         let client: RegistryClient = RegistryClient(
             configuration: RegistryConfiguration(hosts: [registry.host: HostConfiguration(usesPlainHTTP: true)]))
         func push(limit: UInt64?) async throws {
-            _ = try await ImageBuilder(options: try workshop.options { $0.maxBlobSize = limit }, registry: client)
+            _ = try await ImageBuilder(options: try fixture.options { $0.maxBlobSize = limit }, registry: client)
                 .build(source: .directory(tree), destination: .registry(try Reference(registry.host + "/model:1")))
         }
         let refusal: ImageBuildError? = await #expect(throws: ImageBuildError.self) { try await push(limit: nil) }

@@ -8,9 +8,9 @@ import TestSupport
 
 @Suite("An image says what its containers run")
 struct ConfigTests {
-    private let workshop: Workshop
+    private let fixture: BuildFixture
 
-    init() throws { workshop = try Workshop("config") }
+    init() throws { fixture = try BuildFixture("config") }
 
     private func changes() -> ConfigChanges {
         var changes = ConfigChanges()
@@ -23,15 +23,15 @@ struct ConfigTests {
     }
 
     @Test func aDirectoryGetsAConfig() async throws {
-        let tree = try workshop.scratch.makeDirectory("tree")
+        let tree = try fixture.scratch.makeDirectory("tree")
         try Directory.replaceFile(tree + "/file", [1])
-        let plain = try await workshop.build(.directory(tree), to: "plain")
-        let first = try await workshop.build(.directory(tree)) { $0.config = changes() }
-        let config = try await workshop.inspect().config
+        let plain = try await fixture.build(.directory(tree), to: "plain")
+        let first = try await fixture.build(.directory(tree)) { $0.config = changes() }
+        let config = try await fixture.inspect().config
         #expect(config.entrypoint == ["/bin/app", "-v"] && config.command == nil)
         #expect(config.environment == ["A=new=1", "PATH=/bin"] && config.labels == ["org.example.team": "ü"])
         #expect(config.workingDirectory == "/srv" && config.user == "7:8")
-        let second = try await workshop.build(.directory(tree), to: "second") { $0.config = changes() }
+        let second = try await fixture.build(.directory(tree), to: "second") { $0.config = changes() }
         #expect(first.manifestDigest == second.manifestDigest && first.manifestDigest != plain.manifestDigest)
     }
 
@@ -42,19 +42,19 @@ struct ConfigTests {
         image.config = #"""
             "config":{"Cmd":["old"],"Entrypoint":["/old"],"Env":["A=1","B=2","A=3"],"Labels":{"kept":"1"},"StopSignal":"SIGINT"}
             """#
-        try image.write(to: workshop.path("source"), tag: "t")
-        let source = ImageSource.layout(path: workshop.path("source"), tag: "t")
-        try await workshop.build(source) { $0.config = changes() }
-        let config = try await workshop.inspect().config
+        try image.write(to: fixture.path("source"), tag: "t")
+        let source = ImageSource.layout(path: fixture.path("source"), tag: "t")
+        try await fixture.build(source) { $0.config = changes() }
+        let config = try await fixture.inspect().config
         #expect(config.entrypoint == ["/bin/app", "-v"] && config.command == nil, "the old program's arguments")
         #expect(config.environment == ["A=new=1", "B=2", "PATH=/bin"])
         #expect(config.labels == ["kept": "1", "org.example.team": "ü"])
-        #expect(String(decoding: try await workshop.documents().config, as: UTF8.self).contains("SIGINT"))
+        #expect(String(decoding: try await fixture.documents().config, as: UTF8.self).contains("SIGINT"))
 
         var command = ConfigChanges()
         command.command = []
-        try await workshop.build(source, to: "command") { $0.config = command }
-        let other = try await workshop.inspect("command").config
+        try await fixture.build(source, to: "command") { $0.config = command }
+        let other = try await fixture.inspect("command").config
         #expect(other.entrypoint == ["/old"] && other.command == nil && other.environment == ["A=1", "B=2", "A=3"])
     }
 

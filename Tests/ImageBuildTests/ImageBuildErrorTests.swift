@@ -8,15 +8,15 @@ import TestSupport
 
 @Suite("What cannot be built is refused with its name, and leaves nothing behind")
 struct ImageBuildErrorTests {
-    private let workshop: Workshop
+    private let fixture: BuildFixture
 
-    init() throws { workshop = try Workshop("errors") }
+    init() throws { fixture = try BuildFixture("errors") }
 
     private func refusal(
         _ source: ImageSource, _ change: (inout BuildOptions) -> Void = { _ in }
     ) async -> (code: ImageBuildError.Code, message: String)? {
         do {
-            try await workshop.build(source, change)
+            try await fixture.build(source, change)
             return nil
         } catch let error as ImageBuildError {
             return (error.code, error.description)
@@ -39,55 +39,55 @@ struct ImageBuildErrorTests {
     }
 
     @Test func sourcesThatAreNotThereAreNamed() async throws {
-        let missing = await refusal(.directory(workshop.path("missing")))
+        let missing = await refusal(.directory(fixture.path("missing")))
         #expect(missing?.code == .badSource && missing?.message.contains("missing") == true)
-        try Directory.replaceFile(workshop.path("file"), [1])
-        #expect(await refusal(.directory(workshop.path("file")))?.code == .badSource)
-        #expect(await refusal(.layout(path: workshop.path("missing"), tag: nil))?.code == .badSource)
+        try Directory.replaceFile(fixture.path("file"), [1])
+        #expect(await refusal(.directory(fixture.path("file")))?.code == .badSource)
+        #expect(await refusal(.layout(path: fixture.path("missing"), tag: nil))?.code == .badSource)
         #expect(await refusal(.directory("/etc")) { $0.temporaryDirectory = "/no/such/place" }?.code == .inputOutput)
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func temporaryFilesInsideTheSourceAreRefused() async throws {
-        let found = await refusal(.directory(workshop.scratch.path))
+        let found = await refusal(.directory(fixture.scratch.path))
         #expect(found?.code == .invalidArgument && found?.message.contains("--temp-dir") == true)
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func optionsOutsideTheirBoundsAreRefused() async throws {
-        let tree = try workshop.scratch.makeDirectory("tree")
+        let tree = try fixture.scratch.makeDirectory("tree")
         try Directory.replaceFile(tree + "/file", [UInt8](repeating: 1, count: 10_000))
         #expect(await refusal(.directory(tree)) { $0.format = .zstd(level: 99) } != nil)
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func aPathTooLongForTheSystemIsNamed() async throws {
-        let tree = try workshop.scratch.makeDirectory("tree")
+        let tree = try fixture.scratch.makeDirectory("tree")
         // Paths have at most PATH_MAX bytes: 4096.
         let name = String(repeating: "d", count: 250)
         try Command.run(
             "sh", "-c", "cd '\(tree)'; for i in $(seq 20); do mkdir \(name); cd -P \(name); done; echo x >file")
         let found = await refusal(.directory(tree))
         #expect(found?.code == .inputOutput && found?.message.contains(name) == true, "\(String(describing: found))")
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func aFileThatNoImageCanHoldIsNamed() async throws {
         var tar = TarArchive()
         let large = [UInt8](repeating: 1, count: 60_000)
         tar.add("a/b/file", xattrs: (0..<5).map { ("user.\($0)", large) })
-        try OCIImage(layers: [tar]).write(to: workshop.path("source"), tag: "t")
-        let found = await refusal(.layout(path: workshop.path("source"), tag: "t"))
+        try OCIImage(layers: [tar]).write(to: fixture.path("source"), tag: "t")
+        let found = await refusal(.layout(path: fixture.path("source"), tag: "t"))
         #expect(
             found?.code == .invalidImage && found?.message.contains("/a/b/file") == true, "\(String(describing: found))"
         )
     }
 
     @Test func cancellingEndsTheBuildAndCleansUp() async throws {
-        let tree = try workshop.scratch.makeDirectory("tree")
+        let tree = try fixture.scratch.makeDirectory("tree")
         try Directory.replaceFile(tree + "/large", [UInt8](repeating: 1, count: 10 << 20))
-        let options = try workshop.options()
-        let target = workshop.path("image")
+        let options = try fixture.options()
+        let target = fixture.path("image")
         let packing = Monitor(false)
         let cancelled = Monitor(false)
         let task = Task {
@@ -102,7 +102,7 @@ struct ImageBuildErrorTests {
         task.cancel()
         cancelled.update { $0 = true }
         await #expect(throws: ImageBuildError.self) { _ = try await task.value }
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
         #expect(!Directory.exists(target))
     }
 

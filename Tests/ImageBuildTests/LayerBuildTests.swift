@@ -8,9 +8,9 @@ import TestSupport
 
 @Suite("Layers of ordinary images are applied as a runtime would, and never beyond the tree")
 struct LayerBuildTests {
-    private let workshop: Workshop
+    private let fixture: BuildFixture
 
-    init() throws { workshop = try Workshop("layers") }
+    init() throws { fixture = try BuildFixture("layers") }
 
     private var capability: [UInt8] { [1, 0, 0, 2, 0, 4, 0, 0] + [UInt8](repeating: 0, count: 12) }
 
@@ -58,7 +58,7 @@ struct LayerBuildTests {
 
     /// The built image, mounted, as `find -printf` shows it: name, type and mode, owner, whole mtime, link target.
     private func listing(_ layout: String = "image") async throws -> [String: String] {
-        let text = try await workshop.mounted(layout) { target in
+        let text = try await fixture.mounted(layout) { target in
             try Command.run("find", target, "-mindepth", "1", "-printf", #"%P\t%M %U:%G %T@ %l\n"#)
         }
         var out: [String: String] = [:]
@@ -70,13 +70,13 @@ struct LayerBuildTests {
     }
 
     private func source(_ image: OCIImage, _ name: String = "source") throws -> ImageSource {
-        try image.write(to: workshop.path(name), tag: "t")
-        return .layout(path: workshop.path(name), tag: "t")
+        try image.write(to: fixture.path(name), tag: "t")
+        return .layout(path: fixture.path(name), tag: "t")
     }
 
     @Test(.enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
     func whiteoutsLinksOwnersAndDevicesAreApplied() async throws {
-        try await workshop.build(try source(OCIImage(layers: [lower(), upper()])))
+        try await fixture.build(try source(OCIImage(layers: [lower(), upper()])))
         let found = try await listing()
         #expect(found["gone"] == nil && found["gone-directory"] == nil && found["gone-directory/inner"] == nil)
         #expect(found["opaque/old"] == nil && found["opaque/deep"] == nil && found["opaque/new"] != nil)
@@ -90,7 +90,7 @@ struct LayerBuildTests {
         #expect(found["dev/disk"] == "brw-rw---- 0:6 1000000000 ")
         #expect(found["implied/parent/file"] != nil && found["implied/parent"] == "drwxr-xr-x 0:0 0 ")
         #expect(!found.keys.contains { $0.split(separator: "/").last?.hasPrefix(".wh.") == true })
-        let details = try await workshop.mounted { target in
+        let details = try await fixture.mounted { target in
             [
                 try Command.run("stat", "-c", "%t:%T", target + "/dev/null", target + "/dev/disk"),
                 try Command.run("stat", "-c", "%h", target + "/etc/a"),
@@ -102,7 +102,7 @@ struct LayerBuildTests {
         for name in ["user.one", "user.two", "security.capability"] { #expect(details[2].contains(name)) }
         #expect(!details[2].contains("trusted.x"), "an overlayfs above would obey some of them")
         #expect(details[3] == "ANF")
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func allWaysToPackLayersGiveTheSameImage() async throws {
@@ -113,7 +113,7 @@ struct LayerBuildTests {
                 image.compression = compression
                 image.usesDockerTypes = docker
                 let name = "\(compression)-\(docker)"
-                let result = try await workshop.build(try source(image, name), to: name + ".image")
+                let result = try await fixture.build(try source(image, name), to: name + ".image")
                 digests.append(result.manifestDigest)
             }
         }
@@ -126,27 +126,27 @@ struct LayerBuildTests {
             "created":"2020-01-02T03:04:05.678Z","author":"ü/\"x\"","config":{"Cmd":["/bin/sh","-c","echo a/b"],"User":"7:8",\#
             "Healthcheck":{"Interval":30000000000},"Labels":{"sha256:looks":"like a digest"}},"x-other":[1,2.5,null,true,18446744073709551615]
             """#
-        try await workshop.build(try source(image))
-        let summary = try await workshop.inspect()
+        try await fixture.build(try source(image))
+        let summary = try await fixture.inspect()
         #expect(summary.config.created == "2020-01-02T03:04:05.678Z" && summary.config.user == "7:8")
         #expect(summary.config.command == ["/bin/sh", "-c", "echo a/b"])
-        let text = String(decoding: try await workshop.documents().config, as: UTF8.self)
+        let text = String(decoding: try await fixture.documents().config, as: UTF8.self)
         for part in [
             #""author":"ü/\"x\"""#, #""Interval":30000000000"#, #""Labels":{"sha256:looks":"like a digest"}"#,
             #""x-other":[1,2.5,null,true,18446744073709551615]"#,
         ] { #expect(text.contains(part), "\(part)") }
         #expect(!text.contains("history"))
         // diff_ids: one a layer, of the uncompressed content.
-        let parts = try await workshop.parts()
+        let parts = try await fixture.parts()
         let raw = try Command.run("sha256sum", try #require(parts.blob)).prefix(64)
         let expected = [summary.layers[0].digest.hex, String(raw), summary.layers[2].digest.hex]
         #expect(text.contains(#""diff_ids":["# + expected.map { "\"sha256:\($0)\"" }.joined(separator: ",") + "]"))
     }
 
     @Test func theManifestIsCanonicalAndKeepsTheTokenRule() async throws {
-        let result = try await workshop.build(try source(OCIImage(layers: [lower()])))
-        let text = String(decoding: try await workshop.documents().manifest, as: UTF8.self)
-        let summary = try await workshop.inspect()
+        let result = try await fixture.build(try source(OCIImage(layers: [lower()])))
+        let text = String(decoding: try await fixture.documents().manifest, as: UTF8.self)
+        let summary = try await fixture.inspect()
         #expect(summary.manifestDigest == result.manifestDigest)
         #expect(!text.contains(" ") && !text.contains("\n") && !text.contains("\\/"))
         #expect(text.hasPrefix(#"{"annotations":{"dev.chunkd.image.version":"1"},"config":{"digest":"sha256:"#))
@@ -158,7 +158,7 @@ struct LayerBuildTests {
     }
 
     @Test func entriesThatLeadOutOfTheTreeStayInsideOrEndTheBuild() async throws {
-        let outside = try workshop.scratch.makeDirectory("outside")
+        let outside = try fixture.scratch.makeDirectory("outside")
         try Directory.replaceFile(outside + "/victim", [1])
         let up = String(repeating: "../", count: 20)
         var hostile: [TarArchive] = []
@@ -196,19 +196,19 @@ struct LayerBuildTests {
         }
         for (number, tar) in hostile.enumerated() {
             do {
-                try await workshop.build(
+                try await fixture.build(
                     try source(OCIImage(layers: [tar]), "hostile\(number)"), to: "hostile\(number).image")
             } catch let error as ImageBuildError { #expect(error.code == .unsupported, "layer \(number): \(error)") }
             #expect(try Directory.names(outside) == ["victim"], "layer \(number)")
-            #expect(try workshop.contents(outside + "/victim") == [1], "layer \(number)")
-            #expect(!Directory.exists(workshop.path("escape")) && !Directory.exists(workshop.path("tmp/escape")))
+            #expect(try fixture.contents(outside + "/victim") == [1], "layer \(number)")
+            #expect(!Directory.exists(fixture.path("escape")) && !Directory.exists(fixture.path("tmp/escape")))
         }
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     /// An index of images for these platforms and an attestation, as BuildKit makes them.
     private func multiPlatformSource(_ platforms: [Platform]) throws -> ImageSource {
-        let layout = workshop.path("source")
+        let layout = fixture.path("source")
         var entries: [Descriptor] = []
         for platform in platforms + [Platform(os: "unknown", architecture: "unknown")] {
             var tar = lower()
@@ -224,34 +224,34 @@ struct LayerBuildTests {
     @Test func allPlatformsOfASourceAreConvertedToAnIndex() async throws {
         let other = Platform(os: "linux", architecture: "s390x")
         let source = try multiPlatformSource([other, .current])
-        let result = try await workshop.build(source)
+        let result = try await fixture.build(source)
         #expect(result.images.map(\.platform) == [other.description, Platform.current.description])
         for platform in [other, .current] {
             let image = try await ImageInspector().inspect(
-                .layout(path: workshop.path("image"), tag: nil), platform: platform)
+                .layout(path: fixture.path("image"), tag: nil), platform: platform)
             #expect(image.config.platform == platform.description)
             #expect(result.images.map(\.manifestDigest).contains(image.manifestDigest))
         }
-        #expect(try await workshop.build(source, to: "again").manifestDigest == result.manifestDigest)
-        let both = try await workshop.build(source, to: "both") { $0.platforms = [other, .current] }
+        #expect(try await fixture.build(source, to: "again").manifestDigest == result.manifestDigest)
+        let both = try await fixture.build(source, to: "both") { $0.platforms = [other, .current] }
         #expect(both.manifestDigest == result.manifestDigest)
     }
 
     @Test func thePlatformOfAMultiPlatformSourceIsChosen() async throws {
         let other = Platform(os: "linux", architecture: "s390x")
         let source = try multiPlatformSource([other, .current])
-        let one = try await workshop.build(source, to: "other") { $0.platforms = [other] }
-        let image = try await workshop.inspect("other")
+        let one = try await fixture.build(source, to: "other") { $0.platforms = [other] }
+        let image = try await fixture.inspect("other")
         #expect(image.config.platform == other.description && image.manifestDigest == one.manifestDigest)
         let missing = Platform(os: "plan9", architecture: "mips")
         await #expect(throws: ImageBuildError.self) {
-            try await workshop.build(source, to: "none") { $0.platforms = [missing] }
+            try await fixture.build(source, to: "none") { $0.platforms = [missing] }
         }
-        try OCIImage(layers: [lower()]).write(to: workshop.path("single"), tag: "t")
-        let single = ImageSource.layout(path: workshop.path("single"), tag: "t")
+        try OCIImage(layers: [lower()]).write(to: fixture.path("single"), tag: "t")
+        let single = ImageSource.layout(path: fixture.path("single"), tag: "t")
         for platforms in [[other], [other, .current]] {
             await #expect(throws: ImageBuildError.self, "it is for this machine only") {
-                try await workshop.build(single, to: "none") { $0.platforms = platforms }
+                try await fixture.build(single, to: "none") { $0.platforms = platforms }
             }
         }
     }
@@ -259,9 +259,9 @@ struct LayerBuildTests {
     @Test func damagedSourcesAreRefusedAndNamed() async throws {
         func refusal(_ name: String, _ damage: (String) throws -> Void) async throws -> ImageBuildError.Code? {
             let damaged = try source(OCIImage(layers: [lower()]), name)
-            try damage(workshop.path(name))
+            try damage(fixture.path(name))
             do {
-                try await workshop.build(damaged, to: name + ".image")
+                try await fixture.build(damaged, to: name + ".image")
                 return nil
             } catch { return (error as? ImageBuildError)?.code }
         }
@@ -285,9 +285,9 @@ struct LayerBuildTests {
         let tagged = try source(OCIImage(layers: [lower()]), "tags")
         #expect(tagged.description.hasSuffix(":t"))
         await #expect(throws: ImageBuildError.self) {
-            try await workshop.build(.layout(path: workshop.path("tags"), tag: "other"), to: "x")
+            try await fixture.build(.layout(path: fixture.path("tags"), tag: "other"), to: "x")
         }
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
     }
 
     @Test func layersMayRepeatAndMayBeMissing() async throws {
@@ -299,10 +299,10 @@ struct LayerBuildTests {
             var image = OCIImage(layers: [first, second, first])
             image.compression = compression
             let name = "\(compression)"
-            let repeated = try await workshop.build(try source(image, name), to: name + ".image")
+            let repeated = try await fixture.build(try source(image, name), to: name + ".image")
             #expect(repeated.fileBytes == 1, "the last layer wins")
         }
-        let empty = try await workshop.build(try source(OCIImage(layers: []), "empty"), to: "empty.image")
+        let empty = try await fixture.build(try source(OCIImage(layers: []), "empty"), to: "empty.image")
         #expect(empty.files == 1 && empty.rawSize == 0)
     }
 
@@ -314,8 +314,8 @@ struct LayerBuildTests {
         }
         var blobs: [[Digest]] = []
         for (number, layers) in [[lower(), app("one")], [lower(), upper(), app("two")]].enumerated() {
-            try await workshop.build(try source(OCIImage(layers: layers), "\(number)"), to: "image-\(number)")
-            blobs.append(try await workshop.inspect("image-\(number)").blobs.map(\.digest))
+            try await fixture.build(try source(OCIImage(layers: layers), "\(number)"), to: "image-\(number)")
+            blobs.append(try await fixture.inspect("image-\(number)").blobs.map(\.digest))
         }
         #expect(blobs[0].count == 2 && blobs[1].count == 3 && blobs[0][0] == blobs[1][0])
         #expect(Set(blobs[0] + blobs[1]).count == 4)
@@ -331,36 +331,36 @@ struct LayerBuildTests {
         other.add("other", .file, [2], mtime: 7)
         // The first layer is hidden by the second, which has the same data as the third.
         let image = OCIImage(layers: [layer(1), layer(2), other])
-        let result = try await workshop.build(try source(image))
-        #expect(try await workshop.inspect().blobs.count == 1 && result.rawSize == 4096 && result.fileBytes == 2)
+        let result = try await fixture.build(try source(image))
+        #expect(try await fixture.inspect().blobs.count == 1 && result.rawSize == 4096 && result.fileBytes == 2)
     }
 
     @Test func aLayerWithTheChunksOfAnEarlierOneKeepsItsBlob() async throws {
         let image = try source(OCIImage(layers: [lower(), upper()]))
-        try await workshop.build(image, tag: "1") { $0.format = .zstd(level: 1) }
-        let second = try await workshop.build(image, tag: "2") { $0.reusedTag = "1" }
-        #expect(try await workshop.inspect(tag: "1").blobs == workshop.inspect(tag: "2").blobs)
+        try await fixture.build(image, tag: "1") { $0.format = .zstd(level: 1) }
+        let second = try await fixture.build(image, tag: "2") { $0.reusedTag = "1" }
+        #expect(try await fixture.inspect(tag: "1").blobs == fixture.inspect(tag: "2").blobs)
         #expect(second.sentSize < 100_000)
     }
 
     @Test func chunkdImagesAreNoSource() async throws {
-        try await workshop.build(try source(OCIImage(layers: [lower()])))
+        try await fixture.build(try source(OCIImage(layers: [lower()])))
         do {
-            try await workshop.build(.layout(path: workshop.path("image"), tag: nil), to: "again")
+            try await fixture.build(.layout(path: fixture.path("image"), tag: nil), to: "again")
             Issue.record("built an image of an image's parts")
         } catch let error as ImageBuildError { #expect(error.code == .unsupported) }
     }
 
     @Test func aLayoutKeepsItsOtherTags() async throws {
-        let tree = try workshop.scratch.makeDirectory("tree")
+        let tree = try fixture.scratch.makeDirectory("tree")
         try Directory.replaceFile(tree + "/file", [1])
-        let one = try await workshop.build(.directory(tree), tag: "one")
+        let one = try await fixture.build(.directory(tree), tag: "one")
         try Directory.replaceFile(tree + "/file", [2])
-        let two = try await workshop.build(.directory(tree), tag: "two")
+        let two = try await fixture.build(.directory(tree), tag: "two")
         #expect(one.manifestDigest != two.manifestDigest)
-        #expect(try await workshop.inspect(tag: "one").manifestDigest == one.manifestDigest)
-        try await workshop.build(.directory(tree), tag: "one")
-        #expect(try await workshop.inspect(tag: "one").manifestDigest == two.manifestDigest)
-        await #expect(throws: ImageBuildError.self, "several images and no tag") { try await workshop.inspect() }
+        #expect(try await fixture.inspect(tag: "one").manifestDigest == one.manifestDigest)
+        try await fixture.build(.directory(tree), tag: "one")
+        #expect(try await fixture.inspect(tag: "one").manifestDigest == two.manifestDigest)
+        await #expect(throws: ImageBuildError.self, "several images and no tag") { try await fixture.inspect() }
     }
 }

@@ -9,9 +9,9 @@ import TestSupport
 
 @Suite("Images come from registries and go to registries", .serialized)
 struct RegistryBuildTests {
-    private let workshop: Workshop
+    private let fixture: BuildFixture
 
-    init() throws { workshop = try Workshop("registry") }
+    init() throws { fixture = try BuildFixture("registry") }
 
     private func client(_ registries: RegistryFixture...) -> RegistryClient {
         var hosts: [String: HostConfiguration] = [:]
@@ -34,26 +34,26 @@ struct RegistryBuildTests {
         let client = client(registry)
         var image = OCIImage(layers: [layer()])
         image.compression = .zstd
-        try image.write(to: workshop.path("source"), tag: "t")
+        try image.write(to: fixture.path("source"), tag: "t")
         try Command.run(
             "skopeo", "copy", "--quiet", "--dest-tls-verify=false", "--preserve-digests",
-            "oci:" + workshop.path("source") + ":t", "docker://\(registry.host)/team/app:1")
+            "oci:" + fixture.path("source") + ":t", "docker://\(registry.host)/team/app:1")
         let source = try ImageSource(argument: "\(registry.host)/team/app:1")
-        let builder = ImageBuilder(options: try workshop.options(), registry: client)
+        let builder = ImageBuilder(options: try fixture.options(), registry: client)
         let pushed = try await builder.build(
             source: source, destination: try ImageDestination(argument: "\(registry.host)/team/app:chunked"))
         let local = try await builder.build(
-            source: .layout(path: workshop.path("source"), tag: "t"),
-            destination: .layout(path: workshop.path("image"), tag: nil))
+            source: .layout(path: fixture.path("source"), tag: "t"),
+            destination: .layout(path: fixture.path("image"), tag: nil))
         #expect(pushed.manifestDigest == local.manifestDigest)
         let inspector = ImageInspector(registry: client)
         let remote = try await inspector.inspect(try ImageDestination(argument: "\(registry.host)/team/app:chunked"))
-        let here = try await workshop.inspect()
+        let here = try await fixture.inspect()
         #expect(remote.manifestDigest == here.manifestDigest && remote.blobs == here.blobs && remote.tree == here.tree)
         let again = try await builder.build(
             source: source, destination: try ImageDestination(argument: "\(registry.host)/team/app:chunked"))
         #expect(again.manifestDigest == pushed.manifestDigest)
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
         await client.shutDown()
     }
 
@@ -64,9 +64,9 @@ struct RegistryBuildTests {
             two.stop()
         }
         let client = client(one, two)
-        try OCIImage(layers: [layer()]).write(to: workshop.path("source"), tag: "t")
-        let built = try await ImageBuilder(options: try workshop.options(), registry: client).build(
-            source: .layout(path: workshop.path("source"), tag: "t"),
+        try OCIImage(layers: [layer()]).write(to: fixture.path("source"), tag: "t")
+        let built = try await ImageBuilder(options: try fixture.options(), registry: client).build(
+            source: .layout(path: fixture.path("source"), tag: "t"),
             destination: .registry(try Reference("\(one.host)/a/b:x")))
         func copy(_ from: String, _ to: String) throws {
             try Command.run(
@@ -74,13 +74,13 @@ struct RegistryBuildTests {
                 from, to)
         }
         try copy("docker://\(one.host)/a/b:x", "docker://\(two.host)/c:y")
-        try copy("docker://\(two.host)/c:y", "oci:" + workshop.path("copied") + ":z")
-        try copy("oci:" + workshop.path("copied") + ":z", "docker://\(one.host)/d:back")
+        try copy("docker://\(two.host)/c:y", "oci:" + fixture.path("copied") + ":z")
+        try copy("oci:" + fixture.path("copied") + ":z", "docker://\(one.host)/d:back")
         for reference in ["\(two.host)/c:y", "\(one.host)/d:back"] {
             let found = try await ImageInspector(registry: client).inspect(.registry(try Reference(reference)))
             #expect(found.manifestDigest == built.manifestDigest, "\(reference)")
         }
-        #expect(try await workshop.inspect("copied", tag: "z").manifestDigest == built.manifestDigest)
+        #expect(try await fixture.inspect("copied", tag: "z").manifestDigest == built.manifestDigest)
         await client.shutDown()
     }
 
@@ -88,8 +88,8 @@ struct RegistryBuildTests {
         let registry = try RegistryFixture.start()
         defer { registry.stop() }
         let client = client(registry)
-        let builder = ImageBuilder(options: try workshop.options(), registry: client)
-        let destination = ImageDestination.layout(path: workshop.path("image"), tag: nil)
+        let builder = ImageBuilder(options: try fixture.options(), registry: client)
+        let destination = ImageDestination.layout(path: fixture.path("image"), tag: nil)
         do {
             _ = try await builder.build(
                 source: try ImageSource(argument: "\(registry.host)/none:1"), destination: destination)
@@ -102,10 +102,10 @@ struct RegistryBuildTests {
             try await builder.build(source: .directory("/etc"), destination: .registry(pinned))
         }
         await #expect(throws: ImageBuildError.self, "no client") {
-            try await ImageBuilder(options: try workshop.options()).build(
+            try await ImageBuilder(options: try fixture.options()).build(
                 source: .registry(try Reference("\(registry.host)/a:1")), destination: destination)
         }
-        #expect(workshop.leftovers == [])
+        #expect(fixture.leftovers == [])
         await client.shutDown()
     }
 }

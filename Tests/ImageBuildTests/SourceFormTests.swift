@@ -7,7 +7,7 @@ import Testing
 
 @Suite("An image is found however its index lists it")
 struct SourceFormTests {
-    private let workshop: Workshop
+    private let fixture: BuildFixture
     private let layout: String
     private let arm: Platform = Platform(os: "linux", architecture: "arm64")
     private let amd: Platform = Platform(os: "linux", architecture: "amd64")
@@ -15,8 +15,8 @@ struct SourceFormTests {
 
     /// Writes an index in an index in an index, in which no entry names a platform.
     init() throws {
-        workshop = try Workshop("forms")
-        layout = workshop.path("source")
+        fixture = try BuildFixture("forms")
+        layout = fixture.path("source")
         images = try [Platform(os: "unknown", architecture: "unknown"), arm, amd].map { [layout] platform in
             var layer: TarArchive = TarArchive()
             layer.add(platform.architecture, .file, [1])
@@ -42,8 +42,8 @@ struct SourceFormTests {
     }
 
     @Test func allImagesForLinuxAreBuilt() async throws {
-        try await workshop.build(.layout(path: layout, tag: "t"))
-        let built: any ImageReader = try ImageDestination.layout(path: workshop.path("image"), tag: nil).reader(nil)
+        try await fixture.build(.layout(path: layout, tag: "t"))
+        let built: any ImageReader = try ImageDestination.layout(path: fixture.path("image"), tag: nil).reader(nil)
         #expect(try await built.index()?.manifests.map(\.platform) == [arm, amd])
     }
 }

@@ -222,7 +222,7 @@ struct EngineTests {
         let info = try client.open(image)
         let blob = try #require(info.blobs.first?.handle)
         let data = try File(path: image.blobDirectory(gate.state) + "/data", flags: O_WRONLY)
-        try MishapTests.Loss.replaced.befall(image.blobDirectory(gate.state))
+        try HostFaultTests.Loss.replaced.befall(image.blobDirectory(gate.state))
         for chunk in 0..<image.index.count {
             try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk))
         }

@@ -7,16 +7,16 @@ import Testing
 
 @Suite("Only the registry decides what is public", .timeLimit(.minutes(2))) struct ConsentTests {
     let directory: TemporaryDirectory
-    let registry: StandInRegistry
+    let registry: FakeRegistry
     /// It serves everything to anyone.
-    let mirror: StandInRegistry
+    let mirror: FakeRegistry
     let image: Reference
 
     init() throws {
         directory = try TemporaryDirectory()
-        registry = try StandInRegistry(accepting: "one")
-        mirror = try StandInRegistry(accepting: "none")
-        image = try Reference("\(registry.host)/app@\(StandInRegistry.digest)")
+        registry = try FakeRegistry(accepting: "one")
+        mirror = try FakeRegistry(accepting: "none")
+        image = try Reference("\(registry.host)/app@\(FakeRegistry.digest)")
     }
 
     private var configuration: RegistryConfiguration {
@@ -57,7 +57,7 @@ import Testing
     @Test(arguments: [false, true]) func theVerdictsOfEarlierReleasesAreCheckedAgain(isPublic: Bool) async throws {
         if isPublic { try registry.accept(["none"]) }
         let record = #"{"verdict": "anonymous", "notedAt": 1}"#
-        let model = "hf://org/model@\(StandInRegistry.digest)"
+        let model = "hf://org/model@\(FakeRegistry.digest)"
         try directory.write("visibility.json", #"{"\#(image)": \#(record), "\#(model)": \#(record)}"#)
         try await RegistryClient.with(configuration) { #expect(await $0.isAnonymous(image) == isPublic) }
         registry.stop()

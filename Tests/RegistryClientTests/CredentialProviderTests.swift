@@ -149,7 +149,7 @@ import Testing
 
     @Test("a plugin runs only when credentials are needed, and again when they expire", arguments: [401, 403])
     func renewal(status: Int) async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "none")
+        let server: FakeRegistry = try FakeRegistry(accepting: "none")
         try configure(server.host)
         var configuration: RegistryConfiguration = RegistryConfiguration(
             hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])

@@ -24,8 +24,8 @@ import Testing
 
     @Test("hosts are tried in order, with their prefix, ns and headers, and only trusted ones resolve tags")
     func order() async throws {
-        let (first, second): (StandInRegistry, StandInRegistry) = (
-            try StandInRegistry(accepting: "none"), try StandInRegistry(accepting: "none")
+        let (first, second): (FakeRegistry, FakeRegistry) = (
+            try FakeRegistry(accepting: "none"), try FakeRegistry(accepting: "none")
         )
         try directory.write(
             "_default/hosts.toml",
@@ -40,7 +40,7 @@ import Testing
             #expect(try await client.readError("\(registry)/app") == nil)
             let namespace: String = HTTPURL.encodeQueryValue(registry)
             #expect(
-                first.count("/v2/hub/app/blobs/\(StandInRegistry.digest)?ns=\(namespace) password=none header=one") == 1
+                first.count("/v2/hub/app/blobs/\(FakeRegistry.digest)?ns=\(namespace) password=none header=one") == 1
             )
             #expect(second.requests == [])
             _ = try await client.manifest(Reference("\(registry)/app:1"))
@@ -53,7 +53,7 @@ import Testing
 
     @Test("new and changed files take effect; a broken one is reported and changes nothing")
     func changes() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "none")
+        let server: FakeRegistry = try FakeRegistry(accepting: "none")
         try await RegistryClient.with(configuration()) { (client: RegistryClient) async throws in
             let name: String = "\(registry)/app"
             #expect(try await client.readError(name)?.code == .unreachable)
@@ -99,7 +99,7 @@ import Testing
     @Test("CAs and client certificates apply, and other processes get neither the certificate nor the headers")
     func tls() async throws {
         let pki: TestPKI = try TestPKI(in: directory)
-        let server: StandInRegistry = try StandInRegistry(accepting: "none", tls: pki)
+        let server: FakeRegistry = try FakeRegistry(accepting: "none", tls: pki)
         let file: String = "\(registry)/hosts.toml"
         try directory.write(file, "server = \"https://\(server.host)\"")
         try await RegistryClient.with(configuration()) { (client: RegistryClient) async throws in
@@ -135,7 +135,7 @@ import Testing
 
     @Test("Docker's certificate files apply without a hosts.toml") func dockerFiles() async throws {
         let pki: TestPKI = try TestPKI(in: directory)
-        let server: StandInRegistry = try StandInRegistry(accepting: "none", tls: pki)
+        let server: FakeRegistry = try FakeRegistry(accepting: "none", tls: pki)
         for (name, source) in [
             ("ca.crt", pki.caFile), ("a.cert", pki.clientCertificateFile), ("a.key", pki.clientKeyFile),
         ] { try directory.write("\(server.host)/\(name)", TemporaryDirectory.text(of: source)) }
@@ -148,7 +148,7 @@ import Testing
     }
 
     @Test("a pull's credentials go to containerd's hosts and to their token servers") func credentials() async throws {
-        let cache: StandInRegistry = try StandInRegistry()
+        let cache: FakeRegistry = try FakeRegistry()
         // Another name is another host to the realm rule.
         try cache.accept(["one"], realm: "http://\(cache.host.replacing("127.0.0.1", with: "localhost"))/token")
         try directory.write("_default/hosts.toml", "[host.\"http://\(cache.host)\"]")
@@ -168,7 +168,7 @@ import Testing
     }
 
     @Test("a request for another process never reaches the mirror's own port") func noLoop() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "none")
+        let server: FakeRegistry = try FakeRegistry(accepting: "none")
         var configuration: RegistryConfiguration = RegistryConfiguration(
             hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])
         configuration.servesOthers = true

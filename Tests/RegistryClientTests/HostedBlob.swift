@@ -7,7 +7,7 @@ import Testing
 
 @testable import RegistryClient
 
-/// A stand-in registry, a blob of 3 MiB for it, and a client with credentials and a directory for temporary copies.
+/// A fake registry, a blob of 3 MiB for it, and a client with credentials and a directory for temporary copies.
 struct HostedBlob: Sendable {
     static let size: UInt64 = 3 << 20
     static let content: [UInt8] = {

@@ -9,7 +9,7 @@ import Testing
     static let pod = RequestCredentials(hubToken: "hf_pod\n", isExclusive: true)
 
     @Test func aBranchAndItsCommitHaveOneDigest() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         let client = try hub.client()
         let model = try await client.model("hf://o/m?layout=hub-cache")
         #expect(try await hub.requests("api").count == 2)
@@ -17,7 +17,7 @@ import Testing
         let commit = try #require(manifest.hubCommit)
         var expected = ["models--o--m/refs/main": commit]
         expected["models--o--m/trees/\(commit).json"] = #"{"format_version": 1, "files": {}}"#
-        for (path, text) in StandInHub.files { expected["models--o--m/snapshots/\(commit)/\(path)"] = text }
+        for (path, text) in FakeHub.files { expected["models--o--m/snapshots/\(commit)/\(path)"] = text }
         #expect(try await client.texts(model) == expected)
         let pinned = try Reference("hf://o/m?layout=hub-cache").pinned(to: model.descriptor.digest, manifest: manifest)
         try await hub.set(#""page_size":1"#)
@@ -33,12 +33,12 @@ import Testing
     }
 
     @Test func aSmallFileIsDownloadedOnce() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         try await hub.set(#""redirect":false"#)
         let client = try hub.client()
-        #expect(try await client.texts(try await client.model()) == StandInHub.files)
+        #expect(try await client.texts(try await client.model()) == FakeHub.files)
         #expect(try await hub.requests("resolve").count == 3)
-        try await hub.commit(StandInHub.files.merging(["README.md": "new"]) { $1 }, as: "v2")
+        try await hub.commit(FakeHub.files.merging(["README.md": "new"]) { $1 }, as: "v2")
         try await hub.client().model("hf://o/m@v2")
         #expect(try await hub.requests("resolve").count == 4)
     }
@@ -52,7 +52,7 @@ import Testing
     }
 
     @Test func aPeersSmallFilesAreVerified() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         for (text, isGood) in [("card{1}", true), ("card{2}", false), ("card", false)] {
             let client = try hub.client(node: text)
             client.shareSmallFiles(with: Peer(text: text))
@@ -62,7 +62,7 @@ import Testing
     }
 
     @Test func errorsNameTheirCause() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         let client = try hub.client()
         #expect(await client.refusal("hf://o/other").contains("does not exist, or it is private"))
         #expect(await client.refusal("hf://o/m@v9").contains("revision 'v9' was not found"))
@@ -80,7 +80,7 @@ import Testing
     }
 
     @Test(arguments: ["gated", "private"]) func everyManifestNeedsItsOwnAccess(access: String) async throws {
-        let hub = try await StandInHub(access)
+        let hub = try await FakeHub(access)
         let client = try hub.client(token: "hf_node")
         let model = try await client.model(as: Self.pod)
         #expect(try await client.model().bytes == model.bytes)
@@ -94,16 +94,16 @@ import Testing
         let refusal = await client.refusal(as: Self.pod)
         #expect(refusal.contains(access) && !refusal.contains("hf_pod"))
         // Reads of the mounted model move on from the revoked token.
-        #expect(try await hub.client(token: "hf_node").texts(model) == StandInHub.files)
+        #expect(try await hub.client(token: "hf_node").texts(model) == FakeHub.files)
         #expect(try await hub.requests("cdn").compactMap(\.authorization) == [])
     }
 
     @Test func aRequestsEndpointAndTokenOutliveARestart() async throws {
-        let (own, other) = (try await StandInHub(), try await StandInHub("private"))
+        let (own, other) = (try await FakeHub(), try await FakeHub("private"))
         var request = RequestCredentials(hubToken: "hf_pod", hubEndpoint: other.endpoint + "/")
         let model = try await own.client(token: "hf_node").model(as: request)
         let restarted = try own.client(token: "hf_node")
-        #expect(try await restarted.texts(model) == StandInHub.files)
+        #expect(try await restarted.texts(model) == FakeHub.files)
         request.hubToken = nil
         #expect(await restarted.refusal(as: request).contains("no token was sent"))
         request.isExclusive = true
@@ -114,21 +114,21 @@ import Testing
     }
 
     @Test func recordsAreDeletedAndRestored() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         let client = try hub.client()
         let model = try await client.model()
         let records = client.configuration.hub.records
         await records.keep(only: [])
         await records.keep(only: ["hf://o/m"], now: .now + .seconds(601))
-        #expect(try await hub.client().texts(model) == StandInHub.files)
+        #expect(try await hub.client().texts(model) == FakeHub.files)
         await records.keep(only: [], now: .now + .seconds(601))
         await #expect(throws: RegistryError.self) { try await hub.client().texts(model) }
         await client.restoreRecords(from: model.bytes, of: try Reference("hf://o/m"))
-        #expect(try await hub.client().texts(model) == StandInHub.files)
+        #expect(try await hub.client().texts(model) == FakeHub.files)
     }
 
     @Test func parallelRangesShareOneRedirectAndItsRenewal() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         let client = try hub.client()
         let model = try await client.model("hf://o/m?include=*.safetensors")
         let layer = try OCIJSON.decode(Manifest.self, from: model.bytes).layers[0]
@@ -148,7 +148,7 @@ import Testing
     }
 
     @Test func aRateLimitIsWaitedOutOrReported() async throws {
-        let hub = try await StandInHub()
+        let hub = try await FakeHub()
         let client = try hub.client()
         try await hub.set(#""reject_api":2"#)
         let refusal = await RegistryClient.$retriesEnd.withValue(.now) { await client.refusal() }

@@ -17,7 +17,7 @@ import Testing
     }
 
     private func configuration(
-        _ server: StandInRegistry, own: RegistryCredential? = nil, storage: PullCredentialStore.Storage = .disk
+        _ server: FakeRegistry, own: RegistryCredential? = nil, storage: PullCredentialStore.Storage = .disk
     ) -> RegistryConfiguration {
         var configuration: RegistryConfiguration = RegistryConfiguration(
             hosts: [server.host: HostConfiguration(usesPlainHTTP: true, credential: own)])
@@ -82,7 +82,7 @@ import Testing
     }
 
     @Test("they are used for their repository only, and never for another process") func scope() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "one")
+        let server: FakeRegistry = try FakeRegistry(accepting: "one")
         var configuration: RegistryConfiguration = configuration(server)
         await configuration.pullCredentials?.store(.user("one"), for: try Reference("\(server.host)/app"))
         try await RegistryClient.with(configuration) { (client: RegistryClient) async throws in
@@ -103,7 +103,7 @@ import Testing
 
     @Test("refused ones give way to older ones and then to configured ones", arguments: ["401", "403", "token"])
     func fallback(refusal: String) async throws {
-        let server: StandInRegistry = try StandInRegistry()
+        let server: FakeRegistry = try FakeRegistry()
         func accept(_ passwords: String...) throws {
             try server.accept(
                 passwords, otherwise: Int(refusal) ?? 401,
@@ -144,7 +144,7 @@ import Testing
     }
 
     @Test("a configured password that gets a 403 is read again") func forbidden() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "one")
+        let server: FakeRegistry = try FakeRegistry(accepting: "one")
         var configuration: RegistryConfiguration = RegistryConfiguration(
             hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])
         configuration.hosts[server.host]?.passwordFile = PasswordFile(
@@ -159,7 +159,7 @@ import Testing
     }
 
     @Test("a password that replaced a refused one at a token server is waited for") func replaced() async throws {
-        let server = try StandInRegistry()
+        let server = try FakeRegistry()
         let realm = "http://\(server.host)/token"
         var configuration = RegistryConfiguration(hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])
         configuration.hosts[server.host]?.passwordFile = PasswordFile(
@@ -177,9 +177,9 @@ import Testing
 
     @Test("an image is public only if the registry serves it anonymously, whatever credentials a node has")
     func visibility() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "one")
+        let server: FakeRegistry = try FakeRegistry(accepting: "one")
         let images: [Reference] = try ["private", "public", "unknown"].map {
-            try Reference("\(server.host)/\($0)@\(StandInRegistry.digest)")
+            try Reference("\(server.host)/\($0)@\(FakeRegistry.digest)")
         }
         try await RegistryClient.with(configuration(server)) { (client: RegistryClient) async throws in
             #expect(await !client.isAnonymous(images[0]))
@@ -197,8 +197,8 @@ import Testing
     }
 
     @Test("a private image stays private when its configured credentials are removed") func removed() async throws {
-        let server: StandInRegistry = try StandInRegistry(accepting: "own")
-        let image: Reference = try Reference("\(server.host)/app@\(StandInRegistry.digest)")
+        let server: FakeRegistry = try FakeRegistry(accepting: "own")
+        let image: Reference = try Reference("\(server.host)/app@\(FakeRegistry.digest)")
         for own in [RegistryCredential.user("own"), nil] {
             try await RegistryClient.with(configuration(server, own: own, storage: .off)) {
                 (client: RegistryClient) async throws in

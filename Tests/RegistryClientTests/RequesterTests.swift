@@ -7,7 +7,7 @@ import Testing
 @testable import RegistryClient
 
 @Suite("Requests to registries with credentials or a selection") struct RequesterTests {
-    func client(_ registry: StandInRegistry, password: String? = nil) -> RegistryClient {
+    func client(_ registry: FakeRegistry, password: String? = nil) -> RegistryClient {
         let host = HostConfiguration(usesPlainHTTP: true, credential: password.map(RegistryCredential.user))
         var configuration = RegistryConfiguration(hosts: [registry.host: host])
         configuration.requestCredentials = PullCredentialStore(.disk, directory: registry.directory.path)
@@ -16,7 +16,7 @@ import Testing
     }
 
     @Test func anExclusiveRequestGetsNothingFromTheNode() async throws {
-        let registry = try StandInRegistry(accepting: "node")
+        let registry = try FakeRegistry(accepting: "node")
         defer { registry.stop() }
         let (client, name) = (client(registry, password: "node"), registry.host + "/a")
         try await client.model(name)
@@ -33,7 +33,7 @@ import Testing
     }
 
     @Test(arguments: [true, false]) func keptCredentialsReadOnlyThatRepositorysBlobs(isExclusive: Bool) async throws {
-        let registry = try StandInRegistry(accepting: "pod")
+        let registry = try FakeRegistry(accepting: "pod")
         defer { registry.stop() }
         let name = registry.host + "/a"
         let config = #"{"auths":{"\#(registry.host)":{"username":"u","password":"pod"}}}"#
@@ -42,11 +42,11 @@ import Testing
         #expect(try await restarted.readError(name) == nil)
         #expect(try await restarted.readError(registry.host + "/b")?.code == .unauthorized)
         #expect(await restarted.refusal(name).contains("requires credentials"))
-        #expect(await !restarted.isAnonymous(try Reference("\(name)@\(StandInRegistry.digest)")))
+        #expect(await !restarted.isAnonymous(try Reference("\(name)@\(FakeRegistry.digest)")))
     }
 
     @Test func anOpenManifestDoesNotMakeProtectedFilesPublic() async throws {
-        let registry = try StandInRegistry(accepting: "pod", "manifests")
+        let registry = try FakeRegistry(accepting: "pod", "manifests")
         defer { registry.stop() }
         let (client, reference) = (client(registry), try Reference(registry.host + "/a:1?include=*.bin"))
         let file = FileList.File(path: "a.bin", size: 4, digest: SHA256.hash(Array("good".utf8)))
@@ -57,7 +57,7 @@ import Testing
     }
 
     @Test(arguments: ["none", "pod"]) func aSelectionIsAsPublicAsItsArtifact(password: String) async throws {
-        let registry = try StandInRegistry(accepting: password)
+        let registry = try FakeRegistry(accepting: password)
         defer { registry.stop() }
         let client = client(registry)
         let reference = try Reference(registry.host + "/a:1?exclude=*.bin")

@@ -77,7 +77,7 @@ import Testing
     // Requests run on other threads, so below, a directory stands for a file that even root cannot read.
 
     @Test func aCertificateErrorNamesIt() async throws {
-        let server = try StandInRegistry(accepting: "none", tls: try TestPKI(in: files))
+        let server = try FakeRegistry(accepting: "none", tls: try TestPKI(in: files))
         try files.write("\(server.host)/ca.crt/x", "")
         try await RegistryClient.with(RegistryConfiguration(registriesDirectory: files.path)) { client in
             let reason: String = "\(files.path)/\(server.host)/ca.crt cannot be read: Is a directory"
@@ -88,7 +88,7 @@ import Testing
     }
 
     @Test func aRefusalNamesItButARequestThatWorksIsNotFailed() async throws {
-        let server = try StandInRegistry(accepting: "none")
+        let server = try FakeRegistry(accepting: "none")
         try files.write("providers/a.yaml/x", "")
         try files.write("hosts/_default/hosts.toml/x", "")
         var configuration = RegistryConfiguration(hosts: [server.host: HostConfiguration(usesPlainHTTP: true)])
@@ -103,7 +103,7 @@ import Testing
     }
 
     @Test func aRefusalOfTheHubNamesTheTokenFile() async throws {
-        let hub = try await StandInHub("gated")
+        let hub = try await FakeHub("gated")
         var configuration = RegistryConfiguration()
         configuration.hub.endpoint = hub.endpoint
         configuration.hub.token = HubTokenSource(.file(files.path, isRequired: false))

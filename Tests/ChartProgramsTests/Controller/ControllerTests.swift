@@ -15,8 +15,8 @@ import Testing
     private final class Flag: Sendable { let isSet = Mutex(false) }
 
     @Test func itFollowsTheClusterAndRemovesATaintWhenTheAgentHasStarted() async throws {
-        let cluster = StandInCluster()
-        let api = try await StandInAPIServer(cluster: cluster)
+        let cluster = FakeCluster()
+        let api = try await FakeAPIServer(cluster: cluster)
         let (asked, started) = (Flag(), Flag())
         let startup: TelemetryServer.Page = { _ in
             asked.isSet.withLock { $0 = true }
@@ -44,7 +44,7 @@ import Testing
         }
         try #require(await eventually { await absent() == "new\n" })
 
-        cluster.set("\(StandInCluster.pods)/agent-new", Fixture.pod(on: "new"))
+        cluster.set("\(FakeCluster.pods)/agent-new", Fixture.pod(on: "new"))
         cluster.set("\(Node.path)/new", Fixture.node("new", taints: ["gpu", Fixture.taint]))
         try #require(await eventually { asked.isSet.withLock { $0 } })
         #expect(cluster.writes.isEmpty)

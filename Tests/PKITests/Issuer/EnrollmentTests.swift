@@ -52,7 +52,7 @@ import Testing
             try await rig.enroll("node-1") { events in
                 try #require(await eventually { events.all == [.issued(wasUsable: false)] })
                 let next: CertificateAuthority = try .generate(for: rig.domain, now: IssuerRig.now)
-                rig.api.setSecret(StandInAPIServer.secretData(bundle: next.bundle, key: next.keyPEM))
+                rig.api.setSecret(FakeAPIServer.secretData(bundle: next.bundle, key: next.keyPEM))
                 try #require(await eventually { rig.api.publishedBundle == next.bundle })
                 try rig.mountBundle()
                 try #require(await eventually { events.all.count { $0 == .issued(wasUsable: false) } == 2 })

@@ -44,14 +44,14 @@ import Testing
     }
 
     private struct Cluster {
-        let api: StandInAPIServer
+        let api: FakeAPIServer
         let host: String
         let directory: TemporaryDirectory
         let issuerPort: UInt16
         let seedPort: UInt16
 
         init(host: String) async throws {
-            api = try await StandInAPIServer(host: host)
+            api = try await FakeAPIServer(host: host)
             self.host = host
             directory = try TemporaryDirectory(prefix: "chunkd-issuer")
             chmod(directory.path, 0o755)
@@ -191,8 +191,8 @@ import Testing
 
     @Test func aVanishedMemberIsAProblemUntilItsNodeIsDeleted() async throws {
         let cluster = try await Cluster(host: "127.0.0.1")
-        let objects = StandInCluster()
-        let api = try await StandInAPIServer(cluster: objects)
+        let objects = FakeCluster()
+        let api = try await FakeAPIServer(cluster: objects)
         for name in ["a", "b"] { objects.set("/api/v1/nodes/\(name)", Fixture.node(name, taints: [])) }
         let variables = ["NAMESPACE": "chunkd", "AGENT_SELECTOR": "a=b", "AGENT_PORT": "1", "TIMEOUT_SECONDS": "600"]
         let controller = try cluster.start(

@@ -84,7 +84,7 @@ import Testing
 
     @Test func theLoserOfTheRaceAdoptsTheWinnersCA() async throws {
         let winner: CertificateAuthority = try .generate(for: IssuerRig.trustDomain(), now: IssuerRig.now)
-        let data: [String: String] = StandInAPIServer.secretData(bundle: winner.bundle, key: winner.keyPEM)
+        let data: [String: String] = FakeAPIServer.secretData(bundle: winner.bundle, key: winner.keyPEM)
         try await IssuerRig.run(prepare: { $0.change { $0.rival = data } }) { rig in
             #expect(rig.api.state.secret.data == data && rig.api.publishedBundle == winner.bundle)
             #expect(await rig.refusal(.node, token: rig.api.token(account: "agent", node: "a")) == "")
@@ -102,7 +102,7 @@ import Testing
         }
         let previous: CertificateAuthority = try .generate(for: IssuerRig.trustDomain(), now: IssuerRig.now)
         let bundle: String = previous.bundle + TemporaryDirectory.text(of: certificate)
-        let data: [String: String] = StandInAPIServer.secretData(bundle: bundle, key: TemporaryDirectory.text(of: key))
+        let data: [String: String] = FakeAPIServer.secretData(bundle: bundle, key: TemporaryDirectory.text(of: key))
         try await IssuerRig.run(validity: .seconds(10 * 86_400), prepare: { $0.setSecret(data) }) { rig in
             #expect(rig.api.state.secret.data == data && rig.api.publishedBundle == bundle)
             let leaf: TrustBundle.Leaf = try await rig.request(.node, token: rig.api.token(account: "agent", node: "a"))
@@ -112,7 +112,7 @@ import Testing
 
     @Test func anUnusableSecretIsReportedAndNeverOverwritten() async throws {
         let authority: CertificateAuthority = try .generate(for: IssuerRig.trustDomain(), now: IssuerRig.now)
-        let data: [String: String] = StandInAPIServer.secretData(bundle: authority.bundle, key: try KeyPair().pem)
+        let data: [String: String] = FakeAPIServer.secretData(bundle: authority.bundle, key: try KeyPair().pem)
         try await IssuerRig.run(waitsUntilReady: false, prepare: { $0.setSecret(data) }) { rig in
             #expect(await eventually { "\(rig.service.readiness)".contains("ca.key does not belong") })
             #expect(rig.api.state.secret.data == data && rig.api.publishedBundle == nil)
@@ -121,7 +121,7 @@ import Testing
 
     @Test func emptiedObjectsAreRestoredWithARotatedToken() async throws {
         try await IssuerRig.run { rig in
-            let before: StandInAPIServer.State = rig.api.state
+            let before: FakeAPIServer.State = rig.api.state
             rig.api.change { state in
                 state.issuerToken = "issuer-2"
                 (state.secret, state.configMap) = (.init(version: 10), .init(version: 10, data: ["other": "kept"]))

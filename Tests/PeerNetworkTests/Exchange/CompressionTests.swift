@@ -122,9 +122,9 @@ import Zstandard
     private static let metered = CompressionOffer(linkRate: nil, isOtherZone: true, isReaderBlocked: false)
 
     private func serve(compresses: Bool = true, uploads: UploadLimits = UploadLimits()) async throws -> TestServer {
-        let shop = try Shop(chunkCount: 1)
+        let handlers = try FakeSupplier(chunkCount: 1)
         let exchange = PeerExchangeServer(
-            .init(chunks: supplier, gossip: shop, mount: shop, complaints: shop),
+            .init(chunks: supplier, gossip: handlers, mount: handlers, complaints: handlers),
             uploads: UploadThrottle(uploads, loop: MultiThreadedEventLoopGroup.singleton.next()),
             disk: try WorkQueue("disk", threads: 1), compressor: compresses ? try ChunkCompressor() : nil,
             observer: { [told] in told.add($0) })

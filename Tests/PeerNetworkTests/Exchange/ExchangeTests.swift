@@ -26,48 +26,49 @@ import Testing
     }
 
     @Test func chunksComeWholeAndInOrder() async throws {
-        let shop = try Shop(resident: [0, 1, 2, 4, 5])
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier(resident: [0, 1, 2, 4, 5])
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        var (result, bytes) = try await fetch(client, shop.request(1), node)
-        #expect(bytes == shop.bytes(1))
+        var (result, bytes) = try await fetch(client, supplier.request(1), node)
+        #expect(bytes == supplier.bytes(1))
         guard case .delivered(let count, let residency) = result else {
             Issue.record("\(result)")
             return
         }
-        #expect(count == UInt64(Shop.chunkSize))
+        #expect(count == UInt64(FakeSupplier.chunkSize))
         #expect(residency?.has(4) == true)
         #expect(residency?.has(3) == false)
         // Three in a row, although four were asked for: the next is not there.
-        (_, bytes) = try await fetch(client, shop.request(0, count: 4), node)
-        #expect(bytes == shop.bytes(0, count: 3))
+        (_, bytes) = try await fetch(client, supplier.request(0, count: 4), node)
+        #expect(bytes == supplier.bytes(0, count: 3))
         #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.outcomes == [.sent, .sent])
-        #expect(shop.ended == [true, true])
-        #expect(node.all.map(\.bytes) == [UInt64(Shop.chunkSize), UInt64(3 * Shop.chunkSize)])
+        #expect(supplier.ended == [true, true])
+        #expect(node.all.map(\.bytes) == [UInt64(FakeSupplier.chunkSize), UInt64(3 * FakeSupplier.chunkSize)])
         #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func aPartOfAnImageIsGivenWholeToWhoCanNameIt() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         func part(_ id: WireID) async throws -> (ChunkFetchResult, [UInt8]) {
             let basket = Basket()
             let result = try await client.fetch(
-                PartRequest(part: id, at: 0, blob: shop.blob), from: node.endpoint, size: UInt64(Shop.chunkSize)
+                PartRequest(part: id, at: 0, blob: supplier.blob), from: node.endpoint,
+                size: UInt64(FakeSupplier.chunkSize)
             ) { piece in
                 basket.add(piece)
                 return .continue
             }
             return (result, basket.bytes)
         }
-        let (result, bytes) = try await part(shop.id(shop.chunkCount))
-        #expect(result == .delivered(bytes: UInt64(Shop.chunkSize), residency: nil))
-        #expect(bytes == shop.bytes(0))
-        #expect(try await part(shop.id(shop.chunkCount + 1)).0 == .absent(residency: nil))
+        let (result, bytes) = try await part(supplier.id(supplier.chunkCount))
+        #expect(result == .delivered(bytes: UInt64(FakeSupplier.chunkSize), residency: nil))
+        #expect(bytes == supplier.bytes(0))
+        #expect(try await part(supplier.id(supplier.chunkCount + 1)).0 == .absent(residency: nil))
         #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.map(\.kind) == [.part, .part])
         await client.shutDown()
@@ -75,47 +76,47 @@ import Testing
     }
 
     @Test func whatIsNotHereAndWhatIsNotNamedRightLookTheSameButForTheResidency() async throws {
-        let shop = try Shop(resident: [0])
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier(resident: [0])
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        let (absent, _) = try await fetch(client, shop.request(3), node)
+        let (absent, _) = try await fetch(client, supplier.request(3), node)
         #expect(absent == .absent(residency: PeerResidency(first: 0, bits: [1])))
-        var guessed = shop.request(0)
-        guessed.chunk = shop.id(1)
+        var guessed = supplier.request(0)
+        guessed.chunk = supplier.id(1)
         #expect(try await fetch(client, guessed, node).0 == .absent(residency: nil))
-        let known = try await client.residency(blob: shop.blob, proof: shop.id(0), of: node.endpoint)
+        let known = try await client.residency(blob: supplier.blob, proof: supplier.id(0), of: node.endpoint)
         #expect(known?.chunkCount == 8)
         #expect(known?.residency.bits == [1])
-        #expect(try await client.residency(blob: shop.blob, proof: shop.id(1), of: node.endpoint) == nil)
+        #expect(try await client.residency(blob: supplier.blob, proof: supplier.id(1), of: node.endpoint) == nil)
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func aChunkInFlightIsWaitedFor() async throws {
-        let shop = try Shop(resident: [])
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier(resident: [])
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        async let waiting = fetch(client, shop.request(2, wait: .seconds(20)), node)
-        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
-        shop.arrive(2)
+        async let waiting = fetch(client, supplier.request(2, wait: .seconds(20)), node)
+        #expect(await Wait.eventually(.seconds(20)) { supplier.waitingCount == 1 })
+        supplier.arrive(2)
         let (_, bytes) = try await waiting
-        #expect(bytes == shop.bytes(2))
-        #expect(shop.asked.first?.wait == .seconds(20))
+        #expect(bytes == supplier.bytes(2))
+        #expect(supplier.asked.first?.wait == .seconds(20))
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func whoGoesAwayIsNotWaitedForAnyLonger() async throws {
-        let shop = try Shop(resident: [])
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier(resident: [])
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let waiting = Task {
             try await client.fetch(
-                shop.request(2, wait: .seconds(20)), from: node.endpoint, limit: 1 << 20, handle: handle
+                supplier.request(2, wait: .seconds(20)), from: node.endpoint, limit: 1 << 20, handle: handle
             ) { _ in .continue }
         }
-        #expect(await Wait.eventually(.seconds(20)) { shop.waitingCount == 1 })
+        #expect(await Wait.eventually(.seconds(20)) { supplier.waitingCount == 1 })
         handle.control.cancel()
         do {
             _ = try await waiting.value
@@ -123,56 +124,57 @@ import Testing
         } catch let error as PeerError {
             #expect(error.code == .cancelled)
         }
-        #expect(await Wait.eventually(.seconds(15)) { shop.gone == 1 })
+        #expect(await Wait.eventually(.seconds(15)) { supplier.gone == 1 })
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func refusalsAndHoldersAreTold() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        shop.always(.refused(.policy))
-        #expect(try await fetch(client, shop.request(0), node).0 == .refused(reason: "policy"))
+        supplier.always(.refused(.policy))
+        #expect(try await fetch(client, supplier.request(0), node).0 == .refused(reason: "policy"))
         let holders = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
-        shop.always(.busy(retryAfter: .milliseconds(1500), holders: holders))
-        #expect(try await fetch(client, shop.request(0), node).0 == .busy(retryAfter: .seconds(2), holders: holders))
+        supplier.always(.busy(retryAfter: .milliseconds(1500), holders: holders))
+        #expect(
+            try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .seconds(2), holders: holders))
         // This is the answer of a node without a free upload slot. Rounded up to a second, the wait would be twenty
         // times as long.
-        shop.always(.busy(retryAfter: .milliseconds(50), holders: []))
-        #expect(try await fetch(client, shop.request(0), node).0 == .busy(retryAfter: .zero, holders: []))
+        supplier.always(.busy(retryAfter: .milliseconds(50), holders: []))
+        #expect(try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .zero, holders: []))
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func messagesGoThereAndBack() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         #expect(try await client.gossip([1, 2, 3], to: node.endpoint) == Array("a:".utf8) + [3, 2, 1])
         let large = [UInt8](repeating: 9, count: PeerProtocol.maxGossipBytes - 10)
         #expect(try await client.gossip(large, to: node.endpoint).count == large.count + 2)
         #expect(try await client.mount([5, 6], to: node.endpoint) == [5, 6, 5, 6])
         await #expect(throws: PeerError.self) { _ = try await client.gossip([0], to: node.endpoint) }
-        let complaint = PeerComplaint(chunk: shop.id(3), blob: shop.blob, at: 3)
+        let complaint = PeerComplaint(chunk: supplier.id(3), blob: supplier.blob, at: 3)
         let start = ContinuousClock.now
         try await client.complain(complaint, to: node.endpoint)
-        #expect(shop.complaints.map(\.0) == [complaint])
-        #expect(shop.complaints.map(\.1.text) == ["a"])
+        #expect(supplier.complaints.map(\.0) == [complaint])
+        #expect(supplier.complaints.map(\.1.text) == ["a"])
         // Sixteen in a burst, then one per second; the rest is dropped here, and the peer is not told apart.
         for _ in 0..<40 { try await client.complain(complaint, to: node.endpoint) }
         let seconds = Int((ContinuousClock.now - start) / .seconds(1))
-        #expect((16...(20 + seconds)).contains(shop.complaints.count))
+        #expect((16...(20 + seconds)).contains(supplier.complaints.count))
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func anAnswerLongerThanWhatWasAskedForIsRefused() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         do {
-            _ = try await fetch(client, shop.request(0, count: 2), node, limit: UInt64(Shop.chunkSize))
+            _ = try await fetch(client, supplier.request(0, count: 2), node, limit: UInt64(FakeSupplier.chunkSize))
             Issue.record("too long an answer was taken")
         } catch let error as PeerError {
             #expect(error.code == .unexpected)
@@ -183,12 +185,12 @@ import Testing
     }
 
     @Test func aFileThatLostItsEndEndsTheConnectionAndIsTold() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        try shop.truncate()
+        try supplier.truncate()
         do {
-            _ = try await fetch(client, shop.request(5), node)
+            _ = try await fetch(client, supplier.request(5), node)
             Issue.record("bytes that are not there were sent")
         } catch let error as PeerError {
             #expect(error.code == .broken)
@@ -200,17 +202,17 @@ import Testing
     }
 
     @Test func aSinkMayPauseAndStop() async throws {
-        let shop = try Shop(chunkCount: 12)
+        let supplier = try FakeSupplier(chunkCount: 12)
         // Only the end of the connection can free the slot.
         var limits = PeerServerLimits()
         limits.writeTimeout = .seconds(600)
-        let node = try await Node(try await pki.store("b"), shop: shop, limits: limits)
+        let node = try await Node(try await pki.store("b"), supplier: supplier, limits: limits)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         let handle = try client.begin()
         let basket = Basket()
         let refusals = Tally()
         let result = try await client.fetch(
-            shop.request(0, count: 12), from: node.endpoint, limit: 64 << 20, handle: handle
+            supplier.request(0, count: 12), from: node.endpoint, limit: 64 << 20, handle: handle
         ) { piece in
             if refusals.sum < 3 {
                 refusals.add(1, to: "")
@@ -225,7 +227,7 @@ import Testing
             return
         }
         #expect(count == UInt64(basket.bytes.count))
-        #expect(basket.bytes == Array(shop.content.prefix(basket.bytes.count)))
+        #expect(basket.bytes == Array(supplier.content.prefix(basket.bytes.count)))
         #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await client.shutDown()
         await node.server.stop()
@@ -233,12 +235,12 @@ import Testing
 
     @Test func aReaderThatTakesNothingIsCutOff() async throws {
         // More than sockets and buffers hold, so that the server has to wait for the reader.
-        let shop = try Shop(chunkCount: 50)
+        let supplier = try FakeSupplier(chunkCount: 50)
         let log = EventLog()
         var limits = PeerServerLimits()
         limits.writeTimeout = .milliseconds(700)
-        let node = try await Node(try await pki.store("b"), shop: shop, limits: limits, observer: log.observer)
-        let target = PeerCall.chunks(shop.request(0, count: 50)).target
+        let node = try await Node(try await pki.store("b"), supplier: supplier, limits: limits, observer: log.observer)
+        let target = PeerCall.chunks(supplier.request(0, count: 50)).target
         let (port, files) = (node.server.port, try await pki.files("slow"))
         let mayRead = pki.directory.path + "/may-read"
         async let reader = RawClient.run(
@@ -259,40 +261,40 @@ import Testing
             except OSError: pass
             print(total < 15000000)
             """)
-        #expect(await Wait.eventually(.seconds(30)) { !shop.asked.isEmpty })
+        #expect(await Wait.eventually(.seconds(30)) { !supplier.asked.isEmpty })
         #expect(await log.sees(.slowReader, within: .seconds(9)), "the default timeout is ten seconds")
         try pki.directory.write("may-read", "")
         let output = try await reader
         #expect(output.text == "True\n", "\(output.errors)")
         #expect(await Wait.eventually(.seconds(20)) { node.outcomes == [.lost] })
-        #expect(await Wait.eventually(.seconds(20)) { shop.ended == [false] })
+        #expect(await Wait.eventually(.seconds(20)) { supplier.ended == [false] })
         #expect(await Wait.eventually(.seconds(20)) { node.exchange.uploads.load == (0, 0) })
         await node.server.stop()
     }
 
     @Test func anAnswerThatFoundNoSlotHasEndedToo() async throws {
-        let shop = try Shop()
+        let supplier = try FakeSupplier()
         var uploads = UploadLimits()
         (uploads.slots, uploads.queue) = (0, 0)
-        let node = try await Node(try await pki.store("b"), shop: shop, uploads: uploads)
+        let node = try await Node(try await pki.store("b"), supplier: supplier, uploads: uploads)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
-        let (result, bytes) = try await fetch(client, shop.request(0), node)
+        let (result, bytes) = try await fetch(client, supplier.request(0), node)
         guard case .busy = result else {
             Issue.record("\(result)")
             return
         }
         #expect(bytes.isEmpty)
         // Or what its supplier keeps for it would be kept for ever.
-        #expect(shop.ended == [false])
+        #expect(supplier.ended == [false])
         await client.shutDown()
         await node.server.stop()
     }
 
     @Test func thePeerThatOpensMoreConnectionsGetsNoMore() async throws {
-        let shop = try Shop(chunkCount: 8)
+        let supplier = try FakeSupplier(chunkCount: 8)
         // 3 MB/s: what is measured is the limit's doing, not the machine's.
         let node = try await Node(
-            try await pki.store("b"), shop: shop, uploads: UploadLimits(bytesPerSecond: 3_000_000))
+            try await pki.store("b"), supplier: supplier, uploads: UploadLimits(bytesPerSecond: 3_000_000))
         let (greedy, modest) = (
             PeerClient(store: try await pki.store("greedy"), limits: .patient),
             PeerClient(store: try await pki.store("modest"), limits: .patient)
@@ -306,7 +308,7 @@ import Testing
                     while !isDone.isSet {
                         guard let handle = try? client.begin() else { return }
                         _ = try? await client.fetch(
-                            shop.request(0, count: 8), from: node.endpoint, limit: 64 << 20, handle: handle
+                            supplier.request(0, count: 8), from: node.endpoint, limit: 64 << 20, handle: handle
                         ) { piece in
                             taken.add(piece.count, to: name)
                             return isDone.isSet ? .stop : .continue
@@ -332,16 +334,16 @@ import Testing
     }
 
     @Test func curlCanAskForAChunk() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let files = try await pki.files("operator")
         let path = pki.directory.path + "/chunk"
         let output = try await Curl.run(
-            node.endpoint, PeerCall.chunks(shop.request(2)).target, files: files,
+            node.endpoint, PeerCall.chunks(supplier.request(2)).target, files: files,
             more: ["-o", path, "-w", "%{http_code}"])
         #expect(output.text == "200", "\(output.errors)")
         let file = try ContentsOfFile(path)
-        #expect(file.bytes == shop.bytes(2))
+        #expect(file.bytes == supplier.bytes(2))
         let missing = try await Curl.run(node.endpoint, "/metrics", files: files, more: ["-i"])
         #expect(missing.text.hasPrefix("HTTP/1.1 404"))
         #expect(missing.text.contains("Chunkd-Reason: unknown_path"))
@@ -349,20 +351,20 @@ import Testing
     }
 
     @Test func anAnswerHasASpanOfItsOwnInTheAskersTraceAndAMalformedTraceChangesNothing() async throws {
-        let shop = try Shop()
-        let node = try await Node(try await pki.store("b"), shop: shop)
+        let supplier = try FakeSupplier()
+        let node = try await Node(try await pki.store("b"), supplier: supplier)
         let store = try await pki.store("a")
         let client = PeerClient(store: store, limits: .patient)
         var random = SplitMix64(seed: 3)
         let asker = TraceContext(trace: TraceID(using: &random), span: SpanID(using: &random))
-        var request = shop.request(1)
+        var request = supplier.request(1)
         request.trace = asker
-        #expect(try await fetch(client, request, node).1 == shop.bytes(1))
+        #expect(try await fetch(client, request, node).1 == supplier.bytes(1))
         #expect(await Wait.eventually(.seconds(20)) { node.all.count == 1 })
         let served = try #require(node.all.first)
         let own = try #require(served.request?.trace)
         #expect(served.parent == asker.span && own.trace == asker.trace && own.span != asker.span)
-        #expect(shop.asked.map(\.trace) == [own], "what the supplier does for it is a part of the answer")
+        #expect(supplier.asked.map(\.trace) == [own], "what the supplier does for it is a part of the answer")
         #expect(!served.isTraceIgnored)
 
         request.trace = nil
@@ -370,8 +372,8 @@ import Testing
         http.headers = [(name: "traceparent", value: "00-0-0-01")]
         let peers = PeerHTTP(store: store)
         let result = try await peers.perform(
-            http, to: node.endpoint, try peers.begin(), sink: .collecting(limit: Shop.chunkSize))
-        #expect(result.head.status == 200 && result.body == shop.bytes(1))
+            http, to: node.endpoint, try peers.begin(), sink: .collecting(limit: FakeSupplier.chunkSize))
+        #expect(result.head.status == 200 && result.body == supplier.bytes(1))
         #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
         #expect(node.all.last?.isTraceIgnored == true && node.all.last?.parent == nil)
         await peers.shutDown()

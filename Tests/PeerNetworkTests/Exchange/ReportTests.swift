@@ -6,7 +6,7 @@ import Testing
 @Suite(.timeLimit(.minutes(3))) struct ReportTests {
     @Test func aMissingReportHasAReason() async throws {
         let pki = try await TestAuthority.make()
-        let node = try await Node(try await pki.store("b"), shop: try Shop(resident: [0]))
+        let node = try await Node(try await pki.store("b"), supplier: try FakeSupplier(resident: [0]))
         let endpoint = node.endpoint
         let client = PeerClient(store: try await pki.store("a"))
         func failure() async -> String? {

@@ -13,7 +13,7 @@ import Testing
 
 /// An issuer in this process, with its API server.
 struct IssuerRig: Sendable {
-    let api: StandInAPIServer
+    let api: FakeAPIServer
     let service: IssuerService
     let domain: TrustDomain
     let address: PeerAddress
@@ -27,9 +27,9 @@ struct IssuerRig: Sendable {
     /// Runs `body` with an issuer that has been started after `prepare`.
     static func run(
         validity: Duration = .seconds(3600), waitsUntilReady: Bool = true,
-        prepare: (StandInAPIServer) async throws -> Void = { _ in }, _ body: (IssuerRig) async throws -> Void
+        prepare: (FakeAPIServer) async throws -> Void = { _ in }, _ body: (IssuerRig) async throws -> Void
     ) async throws {
-        let api: StandInAPIServer = try await StandInAPIServer()
+        let api: FakeAPIServer = try await FakeAPIServer()
         try await prepare(api)
         var configuration: IssuerService.Configuration = IssuerService.Configuration(domain: try trustDomain())
         configuration.audience = "chunkd-issuer"

@@ -1,7 +1,7 @@
 import Glibc
 import Synchronization
 
-/// A stand-in with the documented behaviour of a hosted registry or a cache: Tests/Rig/stand_ins/hosted_registry.py.
+/// A fake with the documented behaviour of a hosted registry or a cache: Tests/Rig/stand_ins/hosted_registry.py.
 package final class HostedRegistry: Sendable {
     package enum Profile: String, CaseIterable, Sendable {
         /// No authentication, no redirects and no limits.
@@ -37,7 +37,7 @@ package final class HostedRegistry: Sendable {
     package init(_ profile: Profile, _ overrides: [String: String] = [:], tls: TestPKI? = nil) throws {
         directory = try TemporaryDirectory()
         self.overrides = Mutex(overrides)
-        // Docker Hub's token server is trusted by its name, which a stand-in cannot have. Another port is trusted too.
+        // Docker Hub's token server is trusted by its name, which a fake cannot have. Another port is trusted too.
         outerHost = "\(profile == .dockerHub ? "127.0.0.1" : "localhost"):\(try Ports.free())"
         let file: String = try Self.write(overrides, in: directory)
         server = try PythonServer.start(

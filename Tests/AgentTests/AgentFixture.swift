@@ -90,7 +90,7 @@ struct TestImage {
 }
 
 /// An agent in this process against a fake gate and a real registry.
-final class Workshop: Sendable {
+final class AgentFixture: Sendable {
     let directory: TemporaryDirectory
     let registry: RegistryFixture
     let gate: FakeGate
@@ -117,7 +117,7 @@ final class Workshop: Sendable {
     /// For a test that counts chunks, bytes or requests.
     var onlyWhatIsRead: AgentSettings { settings(without: Download.allCases) }
 
-    /// The default settings, with the workshop's paths and no fixed port.
+    /// The default settings, with the fixture's paths and no fixed port.
     func settings(
         without downloads: [Download] = [], _ change: (inout AgentSettings) -> Void = { _ in }
     ) -> AgentSettings {
@@ -138,7 +138,7 @@ final class Workshop: Sendable {
         return settings
     }
 
-    /// Runs an agent while `body` does, and ends it. It knows the workshop's registry and those of `others`.
+    /// Runs an agent while `body` does, and ends it. It knows the fixture's registry and those of `others`.
     /// - Parameter dockerHub: a local server that gets all requests for Docker Hub, as their proxy.
     func run<Value>(
         _ settings: AgentSettings? = nil, others: [String] = [], attempts: Int = 2, dockerHub: String? = nil,

@@ -10,7 +10,7 @@ import Testing
 
 /// A registry that serves one manifest and one blob under every path, to the passwords that a test allows. It logs each
 /// request as `REQUEST <target> password=<password> header=<X-Test> client=<certificate or not>`.
-final class StandInRegistry: Sendable {
+final class FakeRegistry: Sendable {
     static let manifest: String =
         #"{"schemaVersion":2,"mediaType":"application/vnd.oci.image.manifest.v1+json","layers":[],"config":"#
         + #"{"mediaType":"application/vnd.oci.image.config.v1+json","size":1,"digest":"\#(SHA256.hash([0]))"}}"#
@@ -54,11 +54,11 @@ extension RegistryClient {
         await client.shutDown()
     }
 
-    /// Reads the blob of a `StandInRegistry`. Returns the error, or nil for success.
+    /// Reads the blob of a `FakeRegistry`. Returns the error, or nil for success.
     func readError(_ name: String) async throws -> RegistryError? {
         let reference: Reference = try Reference(name)
         do throws(RegistryError) {
-            _ = try await blobRange(StandInRegistry.digest, of: reference, range: 0..<4) { _ in .continue }
+            _ = try await blobRange(FakeRegistry.digest, of: reference, range: 0..<4) { _ in .continue }
             return nil
         } catch { return error }
     }

@@ -11,8 +11,8 @@ import TestSupport
 @testable import PKI
 
 /// A Kubernetes API server on loopback with one Secret, one ConfigMap and TokenReviews, or else the objects of a
-/// `StandInCluster`.
-final class StandInAPIServer: Sendable {
+/// `FakeCluster`.
+final class FakeAPIServer: Sendable {
     struct Object {
         var version: Int = 1
         var data: [String: String] = [:]
@@ -40,7 +40,7 @@ final class StandInAPIServer: Sendable {
     private let host: String
     private let storage: Storage
 
-    init(host: String = "127.0.0.1", cluster: StandInCluster? = nil) async throws {
+    init(host: String = "127.0.0.1", cluster: FakeCluster? = nil) async throws {
         self.host = host
         directory = try TemporaryDirectory(prefix: "chunkd-api")
         chmod(directory.path, 0o755)

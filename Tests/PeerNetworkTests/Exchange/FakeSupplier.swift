@@ -10,7 +10,7 @@ import Synchronization
 import TestSupport
 
 /// A node that has a blob of equal chunks in a file, and what it was told.
-final class Shop: ChunkSupplier, GossipHandler, MountHandler, ComplaintHandler {
+final class FakeSupplier: ChunkSupplier, GossipHandler, MountHandler, ComplaintHandler {
     static let chunkSize = 300_000
     let blob: WireID
     let content: [UInt8]
@@ -155,20 +155,20 @@ final class Shop: ChunkSupplier, GossipHandler, MountHandler, ComplaintHandler {
     }
 }
 
-/// A serving node: its shop, its server, and what it told of its answers.
+/// A serving node: its supplier, its server, and what it told of its answers.
 final class Node: Sendable {
-    let shop: Shop
+    let supplier: FakeSupplier
     let server: TestServer
     let exchange: PeerExchangeServer
 
     init(
-        _ store: IdentityStore, shop: Shop, uploads: UploadLimits = UploadLimits(),
+        _ store: IdentityStore, supplier: FakeSupplier, uploads: UploadLimits = UploadLimits(),
         limits: PeerServerLimits = PeerServerLimits(), observer: @escaping PeerTransportObserver = { _ in }
     ) async throws {
-        self.shop = shop
+        self.supplier = supplier
         let told = Told()
         exchange = PeerExchangeServer(
-            .init(chunks: shop, gossip: shop, mount: shop, complaints: shop),
+            .init(chunks: supplier, gossip: supplier, mount: supplier, complaints: supplier),
             uploads: UploadThrottle(uploads, loop: MultiThreadedEventLoopGroup.singleton.next()),
             disk: try WorkQueue("disk", threads: 2),
             observer: { told.add($0) })

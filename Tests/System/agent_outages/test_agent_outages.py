@@ -22,7 +22,7 @@ from rig import cri
 from rig.hub_cluster import TIMEOUT, Cluster, network_namespace
 from tenants import images
 
-from .stand_ins import PASSWORD, PRIVATE, USER, Private, Squatter
+from .fakes import PASSWORD, PRIVATE, USER, Private, Squatter
 
 SETTINGS = 'snapshotter.enabled: true\nmirror.registries: "*"\ncredentials.fromPulls: disk'
 PORT = 4712

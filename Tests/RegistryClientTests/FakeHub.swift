@@ -7,7 +7,7 @@ import Testing
 @testable import RegistryClient
 
 /// Tests/Rig/stand_ins/hub.py with the repository `o/m`, and the state directory of a node that uses it.
-final class StandInHub: Sendable {
+final class FakeHub: Sendable {
     struct Request: Decodable {
         let kind: String
         let path: String

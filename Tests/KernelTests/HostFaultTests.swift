@@ -7,7 +7,7 @@ import Testing
 /// Mishaps of everyday operation: files that were deleted, mounts that disappear under their readers, readers that are
 /// killed, logs that are not read.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
-struct MishapTests {
+struct HostFaultTests {
     let scratch: ScratchDirectory
     let image: GateImage
     let big: [UInt8]

@@ -33,9 +33,9 @@ enum Fixture {
     }
 }
 
-/// The objects of `StandInAPIServer` for the chart's programs. Lists have one object per page. A watch ends after its
+/// The objects of `FakeAPIServer` for the chart's programs. Lists have one object per page. A watch ends after its
 /// first events. Writes are only recorded.
-final class StandInCluster: Sendable {
+final class FakeCluster: Sendable {
     struct State {
         /// By path.
         var objects: [String: String] = [:]

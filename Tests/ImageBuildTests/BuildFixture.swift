@@ -9,7 +9,7 @@ import Testing
 import TestSupport
 
 /// A scratch directory with what the tests of the builder do over and over.
-struct Workshop {
+struct BuildFixture {
     let scratch: ScratchDirectory
 
     init(_ name: String) throws { scratch = try ScratchDirectory("build-" + name) }
