@@ -15,7 +15,7 @@ let testable: [SwiftSetting] = [.unsafeFlags(["-enable-testing"], .when(configur
 let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration: .release))]
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
-let busy: Set = ["TestSupport", "ChunkModel", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
+let busy: Set = ["TestSupport", "ChunkCore", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
@@ -137,18 +137,18 @@ let package = Package(
             name: "CZstd", path: path("CZstd"), pkgConfig: "libzstd", providers: [.apt(["libzstd-dev"])]),
 
         // Core: values, codecs and state machines. No Foundation, no clock, no I/O.
-        ours("ChunkModel", []),
+        ours("ChunkCore", []),
         ours("PEMText"),
-        ours("OCISpec", ["ChunkModel"]),
-        ours("ImageFormat", ["ChunkModel"]),
-        ours("Gossip", ["ChunkModel"]),
-        ours("NodePlan", ["ChunkModel"]),
-        ours("ChunkResolution", ["ChunkModel", "Gossip", deque, heap]),
+        ours("OCISpec", ["ChunkCore"]),
+        ours("ImageFormat", ["ChunkCore"]),
+        ours("Gossip", ["ChunkCore"]),
+        ours("NodePlan", ["ChunkCore"]),
+        ours("FetchScheduling", ["ChunkCore", "Gossip", deque, heap]),
 
         // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
         ours("Concurrency", ["LinuxSystem", deque]),
-        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkModel", "PEMText"]),
+        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkCore", "PEMText"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
         ours("TOMLReading", ["NodePlan", toml]),
@@ -158,74 +158,74 @@ let package = Package(
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
 
         // Gate: runs as root.
-        ours("PreContent", ["CLinux", "ChunkModel", "LinuxSystem"]),
-        ours("Gate", ["ChunkModel", "ImageFormat", "Integrity", "LinuxSystem", "PreContent", "Zstandard"]),
+        ours("ReadInterception", ["CLinux", "ChunkCore", "LinuxSystem"]),
+        ours("Gate", ["ChunkCore", "ImageFormat", "Integrity", "LinuxSystem", "ReadInterception", "Zstandard"]),
 
         // Node: the agent, the issuer and the indexer, from the bottom up.
-        ours("Catalogue", ["ChunkModel", "LinuxSystem", grdb]),
+        ours("Catalogue", ["ChunkCore", "LinuxSystem", grdb]),
         ours(
             "RegistryClient",
-            ["ChunkModel", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
-        ours("Settings", ["ChunkModel", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
-        ours("Telemetry", ["ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
+            ["ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
+        ours("Settings", ["ChunkCore", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
+        ours("Telemetry", ["ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
-            "ControlAPI", ["CCommit", "ChunkModel", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),
+            "ControlAPI", ["CCommit", "ChunkCore", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),
         ours(
             "AgentTelemetry",
             [
-                "ChunkModel", "ChunkResolution", "ControlAPI", "HTTPServing", "LinuxSystem", "RegistryClient",
+                "ChunkCore", "ControlAPI", "FetchScheduling", "HTTPServing", "LinuxSystem", "RegistryClient",
                 "Telemetry",
             ]),
         ours(
             "PeerNetwork",
             [
-                "CLinux", "CTLS", "ChunkModel", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
+                "CLinux", "CTLS", "ChunkCore", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
                 "PEMText", "Zstandard", http1, nioCore, nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
         ours("Kubernetes", ["Concurrency", "HTTPTransfer", "LinuxSystem"]),
         ours(
             "PKI",
             [
-                "CTLS", "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
+                "CTLS", "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
                 "LinuxSystem", "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
             ]),
         ours(
             "ChartPrograms",
             [
-                "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes", "LinuxSystem", "OCISpec",
+                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes", "LinuxSystem", "OCISpec",
                 "PKI", "PeerNetwork", "Settings", "Telemetry", logging,
             ]),
         ours(
             "Fetching",
             [
-                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling",
                 "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
                 logging,
             ]),
         ours(
             "Cluster",
             [
-                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Concurrency", "ControlAPI",
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling",
                 "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
                 "PeerNetwork", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging, nioCore, nioPosix,
             ]),
         ours(
             "LazyIndex",
             [
-                "AgentTelemetry", "ChunkModel", "Concurrency", "Deflate", "HTTPTransfer", "ImageFormat", "Integrity",
+                "AgentTelemetry", "ChunkCore", "Concurrency", "Deflate", "HTTPTransfer", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
             ]),
         ours(
             "Images",
             [
-                "AgentTelemetry", "CLinux", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
-                "ControlAPI", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
+                "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
                 "OCISpec", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Mirror",
             [
-                "AgentTelemetry", "ChunkModel", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
+                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
                 "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging, nioCore,
             ]),
         ours(
@@ -234,14 +234,14 @@ let package = Package(
         ours(
             "Indexer",
             [
-                "AgentTelemetry", "ChunkModel", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "Issuer",
+                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "Issuer",
                 "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry",
                 logging,
             ]),
         ours(
             "Agent",
             [
-                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency", "ControlAPI",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling",
                 "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
                 "ChartPrograms", "Indexer", "Integrity", "Issuer", nioCore,
@@ -258,7 +258,7 @@ let package = Package(
         ours(
             "Snapshotter",
             [
-                "Catalogue", "ChunkModel", "Concurrency", "Containerd", "LinuxSystem", "OCISpec", "Telemetry",
+                "Catalogue", "ChunkCore", "Concurrency", "Containerd", "LinuxSystem", "OCISpec", "Telemetry",
                 argumentParser, grdb, hpack, http1, http2, logging, nioCore, nioPosix, protobuf,
             ], exclude: ["Protos"]),
         ours(
@@ -272,20 +272,20 @@ let package = Package(
         ours(
             "ImageBuild",
             [
-                "ChunkModel", "Deflate", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
+                "ChunkCore", "Deflate", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "Zstandard",
             ]),
         ours(
             "ControlTool",
             [
-                "CLinux", "CWebPage", "ChunkModel", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
+                "CLinux", "CWebPage", "ChunkCore", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
                 "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
-                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "PreContent", "RegistryClient", "Settings",
-                "TOMLReading", "Zstandard", argumentParser, nioCore,
+                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "ReadInterception", "RegistryClient",
+                "Settings", "TOMLReading", "Zstandard", argumentParser, nioCore,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
-            ["ChunkModel", "ChunkResolution", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", heap]),
+            ["ChunkCore", "FetchScheduling", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", heap]),
 
         // Executables: a few lines each.
         // Programs that a pod puts onto its node need nothing of the host: no loader, no library, so one file serves any
@@ -299,7 +299,7 @@ let package = Package(
             linkerSettings: noExports + staticFoundation),
         .executableTarget(name: "chunkctl", path: path("chunkctl"), linkerSettings: staticRuntime + noSwiftStart),
         executable(
-            "chunksim", ["ChunkResolution", "ClusterSimulator", "LinuxSystem", argumentParser],
+            "chunksim", ["ClusterSimulator", "FetchScheduling", "LinuxSystem", argumentParser],
             linkerSettings: staticFoundation),
 
         // Not a product: chunkgate for tests that need LD_PRELOAD.
@@ -307,74 +307,74 @@ let package = Package(
 
         ours("TestSupport", ["CLinux", "LinuxSystem"]),
         support(
-            "PeerTestSupport", ["ChunkModel", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
+            "PeerTestSupport", ["ChunkCore", "LinuxSystem", "PKI", "PeerNetwork", "TestSupport", nioCore, nioPosix]),
         support("ContainerTestSupport", ["Containerd", nioCore, protobuf], exclude: ["Protos"]),
         support(
             "IssuerTestSupport",
             [
-                "ChartPrograms", "ChunkModel", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
+                "ChartPrograms", "ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
             ]),
         support("NodeTestSupport", ["NodePlan", "TOMLReading"]),
         tests(
             "AgentTests",
             [
-                "Agent", "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Concurrency",
-                "ControlAPI", "Fetching", "Gossip", "HTTPTransfer", "ImageFormat", "Images", "Integrity", "LazyIndex",
-                "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient",
-                "ChartPrograms", "HTTPServing", "Indexer", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
+                "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
+                "ControlAPI", "FetchScheduling", "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "ImageFormat",
+                "Images", "Indexer", "Integrity", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork",
+                "PeerTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
                 nioCore, nioPosix,
             ]),
-        tests("CatalogueTests", ["Catalogue", "ChunkModel", "LinuxSystem", grdb]),
+        tests("CatalogueTests", ["Catalogue", "ChunkCore", "LinuxSystem", grdb]),
         tests(
             "ChartProgramsTests",
             [
-                "ChartPrograms", "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
+                "ChartPrograms", "ChunkCore", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
                 "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
             ]),
-        tests("ChunkModelTests", ["ChunkModel", "TestSupport"]),
-        tests("ChunkResolutionTests", ["ChunkModel", "ChunkResolution", "Gossip"]),
-        tests("ClusterSimulatorTests", ["ChunkModel", "ChunkResolution", "ClusterSimulator", "Gossip", "TestSupport"]),
+        tests("ChunkCoreTests", ["ChunkCore", "TestSupport"]),
+        tests("FetchSchedulingTests", ["ChunkCore", "FetchScheduling", "Gossip"]),
+        tests("ClusterSimulatorTests", ["ChunkCore", "ClusterSimulator", "FetchScheduling", "Gossip", "TestSupport"]),
         tests(
             "ClusterTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Cluster", "Fetching", "Gossip",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "FetchScheduling", "Fetching", "Gossip",
                 "ImageFormat", "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
                 "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
         tests("ContainerdTests", ["Containerd"]),
-        tests("ControlAPITests", ["ChunkModel", "ControlAPI", logging, nioCore, nioPosix]),
+        tests("ControlAPITests", ["ChunkCore", "ControlAPI", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
             [
-                "ChunkModel", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
+                "ChunkCore", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
                 "MirrorPort", "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(
             "EndToEndTests",
             [
-                "ChunkModel", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
+                "ChunkCore", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
         tests(
             "FetchingTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkModel", "ChunkResolution", "Fetching", "HTTPTransfer", "Integrity",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "FetchScheduling", "Fetching", "HTTPTransfer", "Integrity",
                 "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         .testTarget(
             name: "FuzzTests",
             dependencies: [
-                "AgentTelemetry", "ChartPrograms", "ChunkModel", "Cluster", "Concurrency", "Containerd", "ControlTool",
+                "AgentTelemetry", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "Containerd", "ControlTool",
                 "Deflate", "Fetching",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
-        tests("GateTests", ["ChunkModel", "Gate", "Integrity", "LinuxSystem", "PreContent", "TestSupport"]),
-        tests("GossipTests", ["ChunkModel", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
+        tests("GateTests", ["ChunkCore", "Gate", "Integrity", "LinuxSystem", "ReadInterception", "TestSupport"]),
+        tests("GossipTests", ["ChunkCore", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
         tests(
             "HTTPServingTests",
             [
@@ -385,65 +385,66 @@ let package = Package(
         tests(
             "ImageBuildTests",
             [
-                "ChunkModel", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
+                "ChunkCore", "ImageBuild", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport",
             ]),
-        tests("ImageFormatTests", ["ChunkModel", "ImageFormat", "LinuxSystem", "TestSupport"]),
+        tests("ImageFormatTests", ["ChunkCore", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests(
             "ImagesTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkModel", "Concurrency", "ControlAPI", "Fetching", "ImageFormat",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageFormat",
                 "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
                 "TestSupport", logging,
             ]),
-        tests("IndexerTests", ["ChunkModel", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
+        tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
         tests("InstallerTests", ["Installer", "NodePlan", "NodeTestSupport"]),
-        tests("IntegrityTests", ["ChunkModel", "Integrity"]),
+        tests("IntegrityTests", ["ChunkCore", "Integrity"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(
             "KernelTests",
             [
-                "CLinux", "ChunkModel", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
-                "LinuxSystem", "PKI", "PeerNetwork", "PreContent", "Snapshotter", "TestSupport", "Zstandard", protobuf,
+                "CLinux", "ChunkCore", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
+                "LinuxSystem", "PKI", "PeerNetwork", "ReadInterception", "Snapshotter", "TestSupport", "Zstandard",
+                protobuf,
             ]),
         tests(
             "LazyIndexTests",
             [
-                "ChunkModel", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
+                "ChunkCore", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
                 "TestSupport", "Zstandard",
             ]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
         tests(
             "MirrorTests",
             [
-                "ChunkModel", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
+                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
                 "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
         tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
-        tests("OCISpecTests", ["ChunkModel", "OCISpec", "TestSupport"]),
-        tests("PEMTextTests", ["ChunkModel", "Integrity", "PEMText"]),
+        tests("OCISpecTests", ["ChunkCore", "OCISpec", "TestSupport"]),
+        tests("PEMTextTests", ["ChunkCore", "Integrity", "PEMText"]),
         tests(
             "PKITests",
             [
-                "ChunkModel", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "LinuxSystem", "PKI", "PeerNetwork",
+                "ChunkCore", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "Telemetry", "TestSupport",
             ]),
         tests(
             "PeerNetworkTests",
             [
-                "ChunkModel", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
+                "ChunkCore", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "TestSupport", "Zstandard", nioCore, nioPosix,
             ]),
-        tests("PreContentTests", ["ChunkModel", "LinuxSystem", "PreContent"]),
+        tests("ReadInterceptionTests", ["ChunkCore", "LinuxSystem", "ReadInterception"]),
         tests(
             "RegistryClientTests",
-            ["ChunkModel", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
+            ["ChunkCore", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport"]),
         tests("RepositoryTests", []),
         tests("SettingsTests", ["OCISpec", "RegistryClient", "Settings"]),
         tests(
             "SnapshotterTests",
             [
-                "Catalogue", "ChunkModel", "ContainerTestSupport", "Containerd", "Integrity", "LinuxSystem", "OCISpec",
+                "Catalogue", "ChunkCore", "ContainerTestSupport", "Containerd", "Integrity", "LinuxSystem", "OCISpec",
                 "Snapshotter", "TestSupport", grdb, logging, nioCore, protobuf,
             ]),
         tests("TelemetryTests", ["HTTPServing", "LinuxSystem", "Telemetry", logging, nioCore, nioPosix]),

@@ -9,7 +9,7 @@ from pathlib import Path
 import swift_types
 from programs import Json
 
-MODULES = ["ChunkModel", "ControlAPI", "ControlTool", "ImageBuild", "PeerNetwork"]
+MODULES = ["ChunkCore", "ControlAPI", "ControlTool", "ImageBuild", "PeerNetwork"]
 
 # Answers of chunkctl, by command; a command without a type of its own prints the answer of chunkd.
 ANSWERS = {
@@ -38,14 +38,14 @@ LEAVES: dict[str, Json] = {
     "Swift.Int": {"type": "integer"}, "Swift.Int32": {"type": "integer"}, "Swift.Int64": {"type": "integer"},
     "Swift.UInt8": {"type": "integer", "minimum": 0},
     "Swift.UInt32": {"type": "integer", "minimum": 0}, "Swift.UInt64": {"type": "integer", "minimum": 0},
-    "ChunkModel.Digest": {"type": "string", "pattern": "^sha256:[0-9a-f]{64}$"},
-    "ChunkModel.TraceID": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
-    "ChunkModel.SpanID": {"type": "string", "pattern": "^[0-9a-f]{16}$"},
+    "ChunkCore.Digest": {"type": "string", "pattern": "^sha256:[0-9a-f]{64}$"},
+    "ChunkCore.TraceID": {"type": "string", "pattern": "^[0-9a-f]{32}$"},
+    "ChunkCore.SpanID": {"type": "string", "pattern": "^[0-9a-f]{16}$"},
     "ControlAPI.SpanValue": {"type": ["string", "integer", "boolean"]},
 }
 VERSION: Json = {"const": "chunkd/v1"}
 # The bodies of the control API. `Versioned` adds apiVersion to each, which a request may leave out.
-BODY = re.compile(r"(?:ChunkModel|ControlAPI)\.\w+(Request|Reply)")
+BODY = re.compile(r"(?:ChunkCore|ControlAPI)\.\w+(Request|Reply)")
 
 
 def alias_names(plan: Path) -> dict[str, list[str]]:

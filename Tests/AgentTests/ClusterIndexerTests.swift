@@ -1,5 +1,5 @@
 import AgentTelemetry
-import ChunkModel
+import ChunkCore
 import Concurrency
 import FoundationEssentials
 import Glibc

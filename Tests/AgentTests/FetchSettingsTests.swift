@@ -1,4 +1,4 @@
-import ChunkResolution
+import FetchScheduling
 import Fetching
 import Settings
 import Testing

@@ -1,6 +1,6 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import ControlAPI
+import FetchScheduling
 import Integrity
 import LinuxSystem
 import OCISpec

@@ -1,8 +1,8 @@
-import ChunkModel
+import ChunkCore
 import ControlAPI
 import Fetching
-import Images
 import Glibc
+import Images
 import Integrity
 import LinuxSystem
 import OCISpec

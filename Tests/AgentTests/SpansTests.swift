@@ -1,8 +1,8 @@
-import Settings
-import ChunkModel
+import ChunkCore
 import ControlAPI
 import Glibc
 import LinuxSystem
+import Settings
 import TestSupport
 import Testing
 

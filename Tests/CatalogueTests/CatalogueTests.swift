@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import GRDB
 import Glibc
 import LinuxSystem

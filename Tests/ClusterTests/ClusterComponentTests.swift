@@ -1,7 +1,7 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 import Integrity
 import Logging

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 @testable import ControlAPI
 import Foundation
 import Glibc

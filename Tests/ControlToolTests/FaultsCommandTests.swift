@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ControlAPI
 @testable import ControlTool
 import Testing

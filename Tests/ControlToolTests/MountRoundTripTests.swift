@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Foundation
 import Glibc
 import LinuxSystem

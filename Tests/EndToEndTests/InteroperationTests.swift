@@ -1,6 +1,6 @@
+import ChunkCore
 import FoundationEssentials
 import Glibc
-import ChunkModel
 import Integrity
 import LinuxSystem
 import OCISpec

@@ -1,12 +1,12 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageBuild
 import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
-import Testing
 import TestSupport
+import Testing
 
 /// A scratch directory with what the tests of the builder do over and over.
 struct BuildFixture {

@@ -1,10 +1,10 @@
-import ChunkModel
+import ChunkCore
 import ImageBuild
 import LinuxSystem
 import OCISpec
 import RegistryClient
-import Testing
 import TestSupport
+import Testing
 
 @Suite("An image says what its containers run")
 struct ConfigTests {

@@ -1,10 +1,10 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageBuild
 import LinuxSystem
 import OCISpec
-import Testing
 import TestSupport
+import Testing
 
 @Suite("What cannot be built is refused with its name, and leaves nothing behind")
 struct ImageBuildErrorTests {

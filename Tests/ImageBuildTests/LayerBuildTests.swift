@@ -1,10 +1,10 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageBuild
 import LinuxSystem
 import OCISpec
-import Testing
 import TestSupport
+import Testing
 
 @Suite("Layers of ordinary images are applied as a runtime would, and never beyond the tree")
 struct LayerBuildTests {

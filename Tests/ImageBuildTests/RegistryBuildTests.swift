@@ -1,11 +1,11 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageBuild
 import LinuxSystem
 import OCISpec
 import RegistryClient
-import Testing
 import TestSupport
+import Testing
 
 @Suite("Images come from registries and go to registries", .serialized)
 struct RegistryBuildTests {

@@ -1,11 +1,11 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageBuild
 import LinuxSystem
 import OCISpec
 import RegistryClient
-import Testing
 import TestSupport
+import Testing
 
 @Suite("An image that reuses an earlier one stores only what is new")
 struct ReuseTests {

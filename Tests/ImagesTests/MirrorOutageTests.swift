@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 @testable import Images
 import Integrity
 import Testing

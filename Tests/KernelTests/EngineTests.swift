@@ -1,9 +1,9 @@
 import CLinux
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
-import PreContent
+import ReadInterception
 import TestSupport
 import Testing
 

@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 import TestSupport
 import Testing
 

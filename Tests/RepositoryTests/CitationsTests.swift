@@ -93,8 +93,8 @@ struct CitationsTests {
 
     @Test("docs/internals/scheduler.md names every tunable of the choice, and no other")
     func tunablesAreExplained() throws {
-        let limits = try Repository.text("Sources/Core/ChunkResolution/FetchLimits.swift")
-        let selector = try Repository.text("Sources/Core/ChunkResolution/PeerSelector.swift")
+        let limits = try Repository.text("Sources/Core/FetchScheduling/FetchLimits.swift")
+        let selector = try Repository.text("Sources/Core/FetchScheduling/PeerSelector.swift")
         let ofPeers = selector.components(separatedBy: "package struct Limits").last?.components(separatedBy: "init()")
             .first
         let code = Citations.matches("package var ([A-Za-z]+)", in: limits + (ofPeers ?? "")).compactMap { $0[0] }

@@ -41,7 +41,7 @@ struct ImportTests {
     @Test("Core imports only itself and containers, and uses no clock, randomness or concurrency")
     func coreIsPure() throws {
         let core = try Imports.targets.get().filter { $0.path?.hasPrefix("Sources/Core/") == true }
-        #expect(core.contains { $0.name == "ChunkResolution" })
+        #expect(core.contains { $0.name == "FetchScheduling" })
         #expect(try findings(in: core) { _ in Set(core.map(\.name)).union(["DequeModule", "HeapModule"]) } == [])
         #expect(try core.flatMap(\.files).flatMap { Imports.impurities(in: try Repository.text($0), file: $0) } == [])
     }
@@ -49,8 +49,8 @@ struct ImportTests {
     @Test("the root process links no Foundation, network, TLS or database code")
     func gateStaysSmall() throws {
         let permitted: Set<String> = [
-            "chunkgate", "Gate", "PreContent", "ChunkModel", "ImageFormat", "Integrity", "LinuxSystem", "Zstandard",
-            "PEMText", "CHashLanes", "CLinux", "COpenSSL", "CZstd",
+            "chunkgate", "Gate", "ReadInterception", "ChunkCore", "ImageFormat", "Integrity", "LinuxSystem",
+            "Zstandard", "PEMText", "CHashLanes", "CLinux", "COpenSSL", "CZstd",
         ]
         let linked = try Imports.targets.get().filter { permitted.contains($0.name) }
         #expect(linked.count == permitted.count)

@@ -18,7 +18,7 @@ class AffectedTests(unittest.TestCase):
         self.assertEqual(chosen("docs/use/limits.md"), ALWAYS)
 
     def test_a_module_selects_the_tests_named_after_it(self):
-        self.assertEqual(chosen("Sources/Core/ChunkModel/Version.swift"), ALWAYS | {"ChunkModelTests"})
+        self.assertEqual(chosen("Sources/Core/ChunkCore/Version.swift"), ALWAYS | {"ChunkCoreTests"})
 
     def test_the_store_of_the_gate_selects_the_target_that_holds_its_tests(self):
         self.assertEqual(chosen("Sources/Gate/Gate/Store/BlobStore.swift"), ALWAYS | {"GateTests"})

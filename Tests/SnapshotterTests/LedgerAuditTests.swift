@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Containerd
 import GRDB
 import Glibc

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Integrity
 import Logging
 @testable import Snapshotter

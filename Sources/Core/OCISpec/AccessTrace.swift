@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The chunks of an image in the order a workload first read them: docs/internals/formats/trace.md.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The validated shape of a chunkd image manifest: config, bootstrap and, per EROFS device in order, a blob with its
 /// chunk index.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Points at content by media type, digest and size (OCI image-spec `descriptor.md`).
 ///

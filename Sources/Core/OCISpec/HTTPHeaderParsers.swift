@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// `Content-Range` of a single byte range (RFC 9110 section 14.4). Value type, safe on any thread.
 package struct ContentRange: Hashable, Sendable {

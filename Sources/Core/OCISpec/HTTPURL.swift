@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// An absolute `http` or `https` URL, strictly parsed (RFC 3986 without the parts that no registry needs): no user
 /// info, no fragment, ASCII only. Its text is made again from the checked parts, so that every other parser reads it in

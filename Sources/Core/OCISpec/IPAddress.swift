@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// An IPv4 or IPv6 address literal, with its scope, since a redirect from outside must not lead to this machine or its
 /// link.

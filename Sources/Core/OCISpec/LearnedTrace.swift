@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The rules for access traces that nodes record by themselves and pass to each other:
 /// docs/internals/formats/trace.md, "Learned traces".

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A checked request to the mirror endpoint: docs/internals/formats/mirror.md. A request that breaks the grammar, or names a
 /// registry that is not in the list, is refused. Value type, safe on any thread.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// An image that other tools built: its layers are archives (OCI image-spec `layer.md`), or a model's files. Value
 /// type.

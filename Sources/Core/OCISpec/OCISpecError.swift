@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The reason why foreign text or a foreign document does not follow the OCI specifications or chunkd's image layout.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The operating system and CPU that an image is for (OCI image-index.md, "platform"), in Go's names.
 ///

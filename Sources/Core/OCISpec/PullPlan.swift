@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// How an image is pulled for containers, and why: docs/use/images.md. A value.
 package struct PullPlan: Equatable, Sendable {

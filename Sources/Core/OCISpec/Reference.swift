@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`, or of a model on the Hugging Face
 /// Hub: `hf://ORG/MODEL[@REVISION][@sha256:…]`. A selection of files may follow either.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 
 /// chunkgate's settings: a few flags, each also a `CHUNKD_…` variable. It reads no file, so that the trusted process

@@ -1,6 +1,6 @@
 import ArgumentParser
 import ChartPrograms
-import ChunkModel
+import ChunkCore
 import ControlAPI
 import Glibc
 import Indexer

@@ -1,6 +1,6 @@
-import ChunkResolution
 import Cluster
 import ControlAPI
+import FetchScheduling
 import Fetching
 import LinuxSystem
 import PeerNetwork

@@ -1,11 +1,11 @@
 import AgentTelemetry
 import Catalogue
 import ChartPrograms
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import HTTPServing
 import Images

@@ -1,5 +1,5 @@
 import ChartPrograms
-import ChunkModel
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI

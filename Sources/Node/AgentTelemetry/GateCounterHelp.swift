@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension GateProtocol.Counter {
     /// The help text of the counter's metric.

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 internal import GRDB
 
 /// Repositories whose manifests name a layer. They are further sources for every image with that layer, and say nothing

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 internal import GRDB
 
 /// containerd's last pull of a manifest or image index from one repository.

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 internal import GRDB
 internal import LinuxSystem
 

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 
 /// A blob as one chunk index describes it; see `ResidencyMap.Key`.
 package typealias BlobKey = ResidencyMap.Key

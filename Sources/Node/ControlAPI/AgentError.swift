@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The reason why the agent could not do something.
 package struct AgentError: Error, Sendable, Equatable, CustomStringConvertible {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Where image data came from since chunkd started, including the mirror's. Downloads count as transferred, but chunks
 /// from peers count uncompressed.

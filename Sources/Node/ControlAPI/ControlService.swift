@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The service behind chunkd's control socket. `ControlServer` turns HTTP requests into these calls.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 // The types here and beside are the bodies of the control API: docs/reference/api.md. Names are camelCase and
 // end with their unit (`Bytes`, `Seconds`). Digests are `sha256:<hex>`. Each body has `apiVersion` as well (`Versioned`).

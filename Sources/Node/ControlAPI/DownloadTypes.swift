@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A download of whole files or layers that a mount, a volume or a prefetch waits for.
 package struct DownloadStatus: Codable, Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// `POST /v1/explain`: asks for the sources of chunks.
 package struct ExplainRequest: Codable, Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// One reader that waits for a chunk now, and the state of the chunk.
 package struct BlockedReader: Codable, Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The state of one image of the preheat list on one node.
 package struct PreheatStatus: Codable, Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The progress of a long operation, sent about once per second.
 package struct ProgressReport: Codable, Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// `POST /v1/images/remove`: removes one image, unless it is in use or pinned.
 package struct RemoveImageRequest: Codable, Equatable, Sendable {

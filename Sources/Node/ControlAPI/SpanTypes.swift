@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// `POST /v1/spans`. `GET` returns all spans that are kept.
 package struct SpansRequest: Codable, Equatable, Sendable {

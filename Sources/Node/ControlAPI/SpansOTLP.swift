@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Spans as OTLP/JSON, the body that an OpenTelemetry collector accepts with `POST /v1/traces` (opentelemetry-proto
 /// 1.x, `TracesData`; ids in hexadecimal, 64-bit numbers as strings).

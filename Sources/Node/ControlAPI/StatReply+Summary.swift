@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The parts of `problems` and `traffic` that follow from the other fields. chunkctl uses them with an older chunkd.
 extension StatReply {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// `POST /v1/traces`: records which chunks of an image are read first. `POST /v1/traces/end`: ends the recording.
 package struct TraceRequest: Codable, Equatable, Sendable {

@@ -1,6 +1,6 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
+import FetchScheduling
 import Synchronization
 
 /// Makes the tasks of full downloads wait as the node's `DownloadQueue` decides. Thread-safe.

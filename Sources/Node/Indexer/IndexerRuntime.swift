@@ -1,5 +1,5 @@
 import AgentTelemetry
-import ChunkModel
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Integrity
 
 /// The messages about the files of models between nodes and the cluster's indexer: docs/internals/formats/lazy.md,

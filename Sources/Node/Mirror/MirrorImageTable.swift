@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// The OCI images that the mirror knows, and the repositories from which each client has proved that it may pull.

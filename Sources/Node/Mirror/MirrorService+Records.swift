@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Cluster
 import Concurrency
 import Integrity

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Yams
 
 /// Parses YAML in a time that aliases cannot multiply.

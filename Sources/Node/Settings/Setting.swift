@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// One row of the table of settings: the single place that knows a setting's key, form, default and meaning.

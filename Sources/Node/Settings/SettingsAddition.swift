@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Adds settings to a configuration file by appending lines, so that every byte of the administrator's text stays. Pure.
 package enum SettingsAddition {

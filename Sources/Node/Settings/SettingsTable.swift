@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// All settings. File keys, environment names, flags, defaults, checks and the documentation come from this table.
 package enum SettingsTable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Values with units, as the configuration has them. Only `0` needs no unit. A text with more than one meaning is nil,
 /// so that `50GB` or a bare `5` is an error and never a guess.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Limits the lines of each message, so that peers and strangers cannot fill the log. A pure value; `now` is any
 /// monotonic clock.

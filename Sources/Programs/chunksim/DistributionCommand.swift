@@ -1,6 +1,6 @@
 import ArgumentParser
-import ChunkResolution
 import ClusterSimulator
+import FetchScheduling
 
 extension PeerSearch.Kind: ExpressibleByArgument {}
 

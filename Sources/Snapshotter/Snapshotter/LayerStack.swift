@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 
 /// The layers of OCI images among a snapshot and its ancestors: docs/internals/formats/snapshots.md, "Layers".
 struct LayerStack {

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 
 /// The node's services for snapshots: directories that belong to root, layers, and native images. Thread-safe.
 package protocol SnapshotHost: PullHost {

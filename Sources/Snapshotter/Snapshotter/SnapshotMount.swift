@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 
 /// One mount that makes a snapshot's files visible (containerd, core/mount).
 package struct SnapshotMount: Equatable, Sendable {

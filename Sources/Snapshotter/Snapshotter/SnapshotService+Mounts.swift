@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import Logging
 
 /// What a snapshot consists of: docs/internals/formats/snapshots.md, "Mounts".

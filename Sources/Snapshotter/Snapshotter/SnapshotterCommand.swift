@@ -1,5 +1,5 @@
 package import ArgumentParser
-internal import ChunkModel
+internal import ChunkCore
 internal import Glibc
 internal import LinuxSystem
 internal import Logging

@@ -1,5 +1,5 @@
 import CHashLanes
-import ChunkModel
+import ChunkCore
 
 /// Hashes several chunks at once in the lanes of vector registers. Without SHA instructions that is three to five times
 /// as fast as one after the other. libcrypto has no public interface for it, and finishes each chunk.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The names of layers together with all layers below them (OCI image-spec `config.md`, "Layer ChainID"). Equal names
 /// mean equal files, whatever image the layers belong to.

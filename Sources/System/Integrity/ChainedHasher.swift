@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 
 /// Verifies a file and computes its chained index in one pass (docs/internals/formats/models.md).
 package struct ChainedHasher: Sendable {

@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 import PEMText
 
 /// The signing keys that the file of indexer CAs excludes, with lines `distrust sha256:HEX` outside its certificates.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension FileContent {
     /// The name of the file's layer and blob. It takes the place of a diff ID.

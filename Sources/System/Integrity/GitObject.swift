@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 
 /// Object ids of git, which are all that the Hugging Face Hub publishes for small files.
 package enum GitObject {

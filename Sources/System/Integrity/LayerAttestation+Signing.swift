@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 import PEMText
 
 /// The authorities whose indexers may attest layers.

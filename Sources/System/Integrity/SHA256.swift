@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 
 /// Streaming SHA-256 by libcrypto's EVP (which uses SHA-NI where the CPU has it).
 ///

@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 
 extension LayerAttestation {
     /// Distinguishes the attestation's signer from others: its name, `#`, and a hash of its authority's key identifier.

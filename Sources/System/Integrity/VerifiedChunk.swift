@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Bytes whose hash matches the chunk index. Backing files are written only from values of this type (invariant I2).
 ///

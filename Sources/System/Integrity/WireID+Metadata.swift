@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension WireID {
     /// The id of an image's metadata: HMAC("chunkd metadata 2\0" + manifest digest). Public images use their key too, so

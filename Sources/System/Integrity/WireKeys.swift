@@ -1,5 +1,5 @@
 import COpenSSL
-import ChunkModel
+import ChunkCore
 
 /// The key of an image that needed credentials. The image's ids and names among peers are made with it.
 ///

@@ -1,5 +1,5 @@
 import ArgumentParser
-import ChunkModel
+import ChunkCore
 import Concurrency
 import ControlAPI
 import Glibc

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ImageFormat
 
 /// Divides the data of a directory into blobs that registries accept.

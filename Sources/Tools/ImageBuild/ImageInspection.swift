@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The result of `chunkctl image inspect`. Sizes are in bytes.
 package struct ImageInspection: Equatable, Sendable, Codable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ImageFormat
 
 /// A plan that divides the data of a new tree: data that an earlier image's blobs contain, and data that must be stored

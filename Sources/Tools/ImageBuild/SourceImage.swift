@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Deflate
 import Glibc
 import ImageFormat

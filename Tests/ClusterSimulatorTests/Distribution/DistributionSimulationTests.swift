@@ -1,5 +1,5 @@
-import ChunkResolution
 import ClusterSimulator
+import FetchScheduling
 import TestSupport
 import Testing
 

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ClusterSimulator
 import Gossip
 import Testing

@@ -1,11 +1,11 @@
-import ChunkModel
+import ChunkCore
 import Integrity
 import OCISpec
 import TestSupport
 import Testing
 
 @testable import Catalogue
-@testable import ChunkResolution
+@testable import FetchScheduling
 @testable import Fetching
 
 @Suite(.timeLimit(.minutes(1))) struct BlobImagesTests {

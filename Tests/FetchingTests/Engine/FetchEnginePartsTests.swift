@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import HTTPTransfer
 import Integrity
 import LinuxSystem
@@ -13,7 +13,7 @@ import Zstandard
 
 @testable import AgentTelemetry
 @testable import Catalogue
-@testable import ChunkResolution
+@testable import FetchScheduling
 @testable import Fetching
 
 /// The parts of the fetch engine, each without the engine's thread.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ImageFormat
 
 /// A manifest, optionally followed by a zero byte and its config. Every accepted list must yield a valid bootstrap.

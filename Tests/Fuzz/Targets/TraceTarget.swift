@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 let traceFuzzTargets: [FuzzTarget] = [FuzzTarget(name: "access-trace", run: fuzzAccessTrace)]

@@ -1,6 +1,6 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Testing
 
 @testable import Gate

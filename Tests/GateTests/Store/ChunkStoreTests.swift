@@ -1,8 +1,8 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import Integrity
 import LinuxSystem
-import PreContent
+import ReadInterception
 import TestSupport
 import Testing
 

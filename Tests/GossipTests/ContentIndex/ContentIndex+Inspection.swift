@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 @testable import Gossip
 

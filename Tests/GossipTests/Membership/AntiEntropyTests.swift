@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Testing
 
 @testable import Gossip

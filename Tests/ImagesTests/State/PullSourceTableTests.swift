@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 import Integrity
 import OCISpec
 import Testing

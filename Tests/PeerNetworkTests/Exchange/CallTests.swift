@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import PeerNetwork
 import TestSupport
 import Testing

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import HTTPTransfer
 import NIOCore

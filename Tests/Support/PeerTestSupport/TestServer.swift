@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import NIOCore
 import NIOPosix
 import PeerNetwork

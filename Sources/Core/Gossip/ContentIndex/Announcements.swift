@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Decides what this node tells trackers about its own content, what it asks them, and when (docs/internals/formats/content.md,
 /// "Announcements and lookups"). The shell makes the calls and reports how they ended.

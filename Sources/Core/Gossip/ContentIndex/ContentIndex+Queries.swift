@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension ContentIndex {
     /// Returns live nodes that may have a chunk, best first: nodes of the asker's zone come before all others, and

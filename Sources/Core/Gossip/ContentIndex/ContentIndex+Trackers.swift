@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The trackers of a blob, and their answers.
 extension ContentIndex {

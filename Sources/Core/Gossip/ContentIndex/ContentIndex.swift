@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The content of other nodes, for the blobs that this node uses or tracks. It has one small record per node and blob,
 /// which the node itself told or a tracker named, and exact residency from replies.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The nodes of a `ContentIndex`, each with a small number. A number is given to another node only after all records of
 /// its earlier node are removed.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Highest-random-weight hashing. Every node gets a score for a key, and the node with the highest score is chosen. All
 /// nodes that see the same candidates choose the same one without asking each other. When a node goes, only its own

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The exact residency of some consecutive chunks at a node, from an answer.
 package struct ResidencyWindow: Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// When a node contacts trackers, and how long it waits for them.
 package enum TrackerSchedule {

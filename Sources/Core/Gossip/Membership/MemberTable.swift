@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// All members that a node knows, with the digests that anti-entropy compares. The node itself is in slot 0. A member
 /// keeps its slot as long as it is known.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension Membership {
     /// A presumed address of another member.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension Membership {
     /// The output of one call of `handle`, collected by receiver, so that all messages to one peer are sent together.

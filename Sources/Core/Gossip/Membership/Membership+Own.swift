@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension Membership {
     // MARK: - This node's record

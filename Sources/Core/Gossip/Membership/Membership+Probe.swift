@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension Membership {
     /// The probe under way.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension Membership {
     /// A suspected member. It has some time to show that it is alive.

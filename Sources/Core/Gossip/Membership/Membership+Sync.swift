@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Anti-entropy. Two nodes first compare one digest. If it differs, they compare 256 digests, one per bucket. Then one
 /// node lists its members in a few buckets that differ, in 19 bytes per member, and only the records that one of the

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The members of the cluster, found by SWIM with Lifeguard and by anti-entropy. This value only decides; it does no
 /// I/O.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Everything that one node sends to another at once. The sender's name is not included, since the connection's
 /// certificate proves it.

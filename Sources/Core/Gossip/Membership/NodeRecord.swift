@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A node's description of itself, signed by the node. It is shared by reference, because a view of 10,000 members
 /// mostly consists of these records.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// One node's part in choosing who downloads a new build: docs/internals/formats/peer-protocol.md, "Deltas". A value.
 ///

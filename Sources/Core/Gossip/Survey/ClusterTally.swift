@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Merges reports as they arrive, so that a survey keeps 16 bytes per image and node instead of whole reports.
 package struct ClusterTally: Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 extension NodeReport {
     private static var counters: [WritableKeyPath<Summary, UInt64>] {

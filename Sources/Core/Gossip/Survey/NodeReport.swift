@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// What a node tells any member about itself: docs/internals/formats/peer-protocol.md, "Reports".
 package struct NodeReport: Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Schedules one request to every member, within limits on connections and time. Pure value; `now` is any monotonic
 /// clock. The caller must end each request within its timeout.

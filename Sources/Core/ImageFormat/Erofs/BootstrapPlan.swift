@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The places of all inodes and directories in a bootstrap, before anything is written.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 // Checks of the inodes' data and extended attributes.
 extension BootstrapValidator {

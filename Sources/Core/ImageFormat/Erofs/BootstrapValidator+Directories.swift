@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 // Directory blocks: an array of entries, then their names (`struct erofs_dirent`, `dir.c`, `namei.c`).
 extension BootstrapValidator {

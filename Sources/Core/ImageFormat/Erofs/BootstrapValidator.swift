@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Checks a possibly hostile bootstrap before the kernel sees it: everything that can be reached from the root must lie
 /// in an allowed place.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Writes the bootstrap of a tree: EROFS metadata without file data (Linux `fs/erofs/erofs_fs.h`). The same tree gives
 /// the same bytes on every machine. Pure.

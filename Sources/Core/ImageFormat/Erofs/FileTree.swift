@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A tree of files, as the metadata of an EROFS image describes it. File data lies on devices of its own, in whole
 /// blocks of 4 KiB.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The type of an inode. The raw values are the directory entry's `file_type` (`FT_*`).
 package enum FileType: UInt8, Sendable, CaseIterable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The EROFS superblock (Linux `fs/erofs/erofs_fs.h`, `struct erofs_super_block`), 128 bytes at offset 1024.
 package struct Superblock: Equatable, Sendable {

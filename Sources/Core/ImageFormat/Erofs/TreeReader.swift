@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A part of a file's data that lies in one piece.
 package struct FilePiece: Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Puts file data on a device, each piece at its place, and cuts the device into chunks.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The checkpoints where a compressed layer can be entered (docs/internals/formats/lazy.md, "Checkpoints"). Value type.
 package struct GzipCheckpoints: Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The places of a layer's file data in its archive and on its device. Value type.
 package struct LayerData: Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Where the data of each path lies on a layer's device. It tells which chunks of an earlier build resemble those of
 /// this one, without reading either. A value.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Divides a layer's archive into its headers and the chunks of its device, in one pass. A value belongs to one thread.
 package struct LayerSplitter {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The tree of an image, made of its layers from the first to the last as containerd's overlay snapshotter shows them.
 ///

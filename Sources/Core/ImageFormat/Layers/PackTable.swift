@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The contents of a pack: a blob that holds parts of a lazy index back to back (docs/internals/formats/lazy.md, "The
 /// artifact"). Value type.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The pieces of a file that have data, and their places on a layer's device.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Reads a layer's archive and says which of its bytes are file data.
 ///

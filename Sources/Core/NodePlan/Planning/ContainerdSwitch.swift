@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Plans containerd's move to and from chunkd's snapshotter.
 enum ContainerdSwitch {

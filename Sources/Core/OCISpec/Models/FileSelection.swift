@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Which files of a model are wanted, and where they appear: docs/internals/formats/hub.md, "References". Value type.
 package struct FileSelection: Hashable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The Hub's description of a repository at one revision.
 package struct HubRevision: Decodable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// What follows `hf://` in a reference: `[datasets/][ORG/]NAME[@REVISION][@sha256:…]`.
 struct HubName {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// What a client asks of the Hub service: docs/internals/formats/hub.md, "The service". Value type.
 package enum HubRequest: Equatable, Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Annotations of the manifests that chunkd generates: docs/internals/formats/hub.md, "Manifests".
 package enum ModelAnnotations {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Percent-encoding (RFC 3986 section 2.1).
 enum PercentEncoding {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
 
 /// The request that an answer belongs to, by its number and its connection. Each chunkd counts from the start, so an

@@ -1,6 +1,6 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// How the kernel makes readers wait for this process, and how images are mounted so that it does. To add an engine,
 /// implement this protocol or `FuseBased`, and register the type in `EngineChoice`.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// What the kernel can be trusted with, and the engine that follows from it. Pure.
 struct KernelVerdict: Equatable, Sendable {

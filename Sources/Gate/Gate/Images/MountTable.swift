@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
 
 /// The gate's own mounts of images, at one moment.

@@ -1,5 +1,5 @@
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// Denies readers that have waited too long: no reader waits for ever (invariant I4). The thread touches no file, so a

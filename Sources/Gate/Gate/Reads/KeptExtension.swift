@@ -1,5 +1,5 @@
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// The latest extension of the deadline, in a memory file that the supervisor holds. Without it, a working process that

@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// A blob that the gate serves, with the number by which chunkd knows it.

@@ -1,8 +1,8 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// Overlays that chunkgate mounts when their paths are used, and only for a while: docs/internals/formats/snapshots.md,

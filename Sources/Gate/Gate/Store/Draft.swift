@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A layer that is being written to `data` and `headers.zst` in its staged directory. The directory is removed when the
 /// draft is released. One user at a time.

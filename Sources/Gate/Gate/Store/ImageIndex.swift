@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Synchronization
 
 /// Which images name which blobs and layers, so that a removal need not read the other images. Thread-safe.

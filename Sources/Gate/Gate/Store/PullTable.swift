@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
 
 /// The OCI images that containerd has pulled, and the layers of which it has snapshots. A value.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// An image on disk whose manifest was checked and whose blobs are open.
 struct StoredImage: Sendable {

@@ -1,6 +1,6 @@
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// The parent process: it holds descriptors for its child, the worker, and starts the worker again when it dies.
 ///

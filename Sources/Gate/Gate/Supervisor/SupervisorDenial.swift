@@ -1,6 +1,6 @@
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// Denies readers that wait while no worker answers them (invariant I4). The supervisor uses it.
 ///

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Synchronization
 
 /// The gate's counters: one atomic word each, read by chunkd through `stat`.

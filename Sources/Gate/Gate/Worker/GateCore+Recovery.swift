@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
 
 // The part of a start that comes before any event is read.

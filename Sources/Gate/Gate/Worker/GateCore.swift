@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// The parts of the working process, put together. Its threads are listed in docs/internals/architecture.md,

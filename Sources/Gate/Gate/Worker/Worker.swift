@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// The working process from its start to its end. It takes over the descriptors that the supervisor holds from an
 /// earlier worker. In a takeover nothing here may depend on a writable disk, or readers would wait for a start that

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ControlAPI
 import FoundationEssentials
 import Glibc

@@ -1,9 +1,9 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Images
 import LinuxSystem

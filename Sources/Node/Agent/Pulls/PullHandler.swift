@@ -1,5 +1,5 @@
 import AgentTelemetry
-import ChunkModel
+import ChunkCore
 import Concurrency
 import ControlAPI
 import Fetching

@@ -1,5 +1,5 @@
 import AgentTelemetry
-import ChunkModel
+import ChunkCore
 import ControlAPI
 
 /// Explains the result of chunkgate's kernel test. Pure.

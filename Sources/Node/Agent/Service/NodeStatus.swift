@@ -1,6 +1,6 @@
 import AgentTelemetry
 import ChartPrograms
-import ChunkModel
+import ChunkCore
 import Cluster
 import ControlAPI
 import Fetching

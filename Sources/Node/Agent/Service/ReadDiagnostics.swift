@@ -1,8 +1,8 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Images
 import OCISpec

@@ -1,7 +1,7 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import ControlAPI
+import FetchScheduling
 
 extension SpansReply {
     /// The recorded spans that a request selects.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import PKI
 
 /// The controller's view of the cluster. A value: time is an argument.

@@ -1,5 +1,5 @@
 import CLinux
-import ChunkModel
+import ChunkCore
 import Glibc
 import Gossip
 import LinuxSystem

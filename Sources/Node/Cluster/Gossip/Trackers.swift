@@ -1,6 +1,6 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
+import FetchScheduling
 import Gossip
 import PeerNetwork
 import Synchronization

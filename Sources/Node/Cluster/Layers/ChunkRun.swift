@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Fetching
 import Integrity
 import Zstandard

@@ -1,6 +1,6 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 import HTTPTransfer
 import Integrity

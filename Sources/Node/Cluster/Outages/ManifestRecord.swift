@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// What a registry answered to an anonymous request, as it is stored and sent to peers:

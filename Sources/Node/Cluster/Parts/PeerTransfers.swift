@@ -1,7 +1,7 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
+import FetchScheduling
 import HTTPTransfer
 import Integrity
 import LinuxSystem

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Integrity
 
 /// A file of a model as peers know it: docs/internals/formats/peer-protocol.md, "Files of models". A value.

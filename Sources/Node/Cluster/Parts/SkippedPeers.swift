@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Concurrency
 
 /// The peers that are not asked for whole blobs and pieces. A value.

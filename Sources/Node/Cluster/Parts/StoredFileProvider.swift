@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 import Synchronization
 
 /// Serves the pieces of a model's stored file, for as long as its chunks are shared.

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 
 /// What this node knows about its peers: the state machines that feed each other. A value.

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 
 /// Fetches the absent chunks of an image in order: for hydration, which is paced, for a prefetch that a caller waits
 /// for, or for the replay of an access trace. The engine's thread is the only user.

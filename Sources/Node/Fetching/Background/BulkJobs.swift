@@ -1,6 +1,6 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Telemetry
 
 /// Background fetches, on which no reader is blocked: replay, hydration and prefetch. It decides which chunks they

@@ -1,4 +1,4 @@
-import ChunkResolution
+import FetchScheduling
 
 /// Callers that wait for damaged chunks to be fetched again.
 struct Repairs {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Requests to copy a chunk that is already resident, which the scheduler does not see. The gate then shares its
 /// extents with the source, or syncs if the chunk is its own source. The engine's thread is the only user.

@@ -1,6 +1,6 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// The images that have one blob, and their repositories.

@@ -1,6 +1,6 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// The state of a chunk that a reader waits for.

@@ -1,7 +1,7 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Glibc
 import LinuxSystem
 import Logging

@@ -1,5 +1,5 @@
 import AgentTelemetry
-import ChunkResolution
+import FetchScheduling
 import Synchronization
 
 /// The arena's slots, which the transfer thread, the decoders and the engine share, and the ranges that wait for one.

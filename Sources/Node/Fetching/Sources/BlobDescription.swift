@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// A repository that names an image.

@@ -1,6 +1,6 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 
 /// The engine's access to peers. An implementation keeps the `PeerSelector` and the `ContentIndex`, and tells them the
 /// result of each request before its exchange returns, since the engine asks for a new plan right after. Thread-safe.

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// A blob in a repository from which containerd has pulled it as part of some image, in that image's compression.

@@ -1,4 +1,4 @@
-import ChunkResolution
+import FetchScheduling
 import HTTPTransfer
 import OCISpec
 import RegistryClient

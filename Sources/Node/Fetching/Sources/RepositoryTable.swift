@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// The numbers of registries and their repositories, which the scheduler uses. No number is used twice. The engine's

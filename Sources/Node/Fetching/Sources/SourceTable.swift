@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import OCISpec
 
 /// The sources outside this node. It numbers them for the scheduler, and maps the scheduler's choice back to a

@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 
 /// Chooses the images to remove.
 package enum EvictionPolicy: Sendable {

@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 import Concurrency
 import ControlAPI
 import Fetching

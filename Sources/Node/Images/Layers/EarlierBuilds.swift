@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 import Cluster
 import Concurrency
 import Fetching

@@ -1,6 +1,6 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI

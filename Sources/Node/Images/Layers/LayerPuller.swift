@@ -1,9 +1,9 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Glibc
 import ImageFormat

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Synchronization
 
 /// The hash of bytes that a client got before the node had verified the file. A value.

@@ -1,10 +1,10 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Logging
 import OCISpec

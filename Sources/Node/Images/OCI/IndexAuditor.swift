@@ -1,7 +1,7 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Glibc
 import Integrity

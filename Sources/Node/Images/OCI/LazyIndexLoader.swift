@@ -1,10 +1,10 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
-import Cluster
 import Catalogue
+import ChunkCore
+import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import LazyIndex
 import LinuxSystem

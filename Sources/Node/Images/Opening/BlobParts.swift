@@ -1,7 +1,7 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import ControlAPI
+import FetchScheduling
 import Fetching
 import ImageFormat
 import LazyIndex

@@ -1,11 +1,11 @@
 import AgentTelemetry
 import CLinux
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import HTTPTransfer
 import Integrity

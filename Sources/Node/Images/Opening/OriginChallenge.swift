@@ -1,7 +1,7 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
+import FetchScheduling
 import Fetching
 import HTTPTransfer
 import ImageFormat

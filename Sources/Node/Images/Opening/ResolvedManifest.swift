@@ -1,8 +1,8 @@
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Integrity
 import OCISpec

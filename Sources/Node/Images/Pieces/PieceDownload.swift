@@ -1,7 +1,7 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import Concurrency
+import FetchScheduling
 import Integrity
 import LinuxSystem
 import OCISpec

@@ -1,9 +1,9 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Cluster
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Logging
 import OCISpec

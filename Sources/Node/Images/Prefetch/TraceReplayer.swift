@@ -1,8 +1,8 @@
 import AgentTelemetry
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Logging
 import OCISpec

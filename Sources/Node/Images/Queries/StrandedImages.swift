@@ -1,8 +1,8 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Logging
 import OCISpec

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The position of the pass that checks everything on disk: images by digest, their blobs and chunks in order.
 struct ScrubCursor: Codable, Equatable, Sendable {

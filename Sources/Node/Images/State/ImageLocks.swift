@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Concurrency
 
 /// Keeps operations on an image apart, and protects images and layers that are in use from eviction.

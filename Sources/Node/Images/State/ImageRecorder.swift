@@ -1,8 +1,8 @@
 import AgentTelemetry
 import Catalogue
-import ChunkModel
-import ChunkResolution
+import ChunkCore
 import Concurrency
+import FetchScheduling
 import Fetching
 import LinuxSystem
 import Logging

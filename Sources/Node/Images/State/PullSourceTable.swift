@@ -1,5 +1,5 @@
 import Catalogue
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// The images that containerd has pulled, and from where: docs/internals/formats/catalogue.md, "Pulls". A value; times

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Decides which name a reviewed token is entitled to. A pure value.
 struct IssuancePolicy: Sendable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Integrity
 
 /// Derives the names in certificates from the names of Kubernetes objects.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import PeerNetwork
 
 /// What the issuer and its clients agree on: docs/internals/formats/identity.md, "The issuer".

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The reason why a peer, its certificate, a connection or a request was refused. A closed set; each value is a label
 /// for a metric.

@@ -1,5 +1,5 @@
 import CTLS
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
 import Synchronization

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The trust domain of a cluster's identities: 1...255 characters of `[a-z0-9._-]` (SPIFFE-ID section 2.1).
 ///

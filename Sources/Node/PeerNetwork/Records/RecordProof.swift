@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Gossip
 
 /// The proof that is sent with a member record: a signature, and the certificate chain of its maker, leaf first.

@@ -1,5 +1,5 @@
 import CTLS
-import ChunkModel
+import ChunkCore
 import Synchronization
 
 /// The label that is signed before the record, so that the signature is valid for nothing else.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Concurrency
 import HTTPTransfer
 import LinuxSystem

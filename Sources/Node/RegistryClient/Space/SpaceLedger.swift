@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The bytes that are promised on one file system and not written yet, and whether more would fit. A value.
 package struct SpaceLedger: Sendable {

@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import FoundationEssentials
 internal import NIOCore
 

@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import NIOCore
 
 /// Compatibility with a chunkd that has only `POST /v1/container-images`. It reports outcomes as HTTP statuses, and

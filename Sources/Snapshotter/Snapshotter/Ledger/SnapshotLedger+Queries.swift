@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import GRDB
 internal import Synchronization
 

@@ -1,5 +1,5 @@
 package import Catalogue
-internal import ChunkModel
+internal import ChunkCore
 internal import GRDB
 internal import LinuxSystem
 internal import Synchronization

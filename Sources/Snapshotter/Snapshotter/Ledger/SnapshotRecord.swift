@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 
 /// A container snapshot as containerd knows it (containerd, core/snapshots, `Info`).
 package struct SnapshotRecord: Equatable, Sendable {

@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 
 /// The layer of an image that the labels of a snapshot name (containerd, pkg/snapshotters/annotations).
 package struct LayerTarget: Equatable, Sendable {

@@ -1,4 +1,4 @@
-package import ChunkModel
+package import ChunkCore
 
 /// The node's services for pulls. Thread-safe.
 package protocol PullHost: Sendable {

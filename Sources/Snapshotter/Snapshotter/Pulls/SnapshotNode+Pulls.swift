@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import Logging
 
 /// Has chunkd fetch the images that are not on the node.

@@ -1,4 +1,4 @@
-internal import ChunkModel
+internal import ChunkCore
 internal import Containerd
 internal import Glibc
 internal import LinuxSystem

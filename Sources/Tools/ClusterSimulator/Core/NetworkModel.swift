@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The faults and delays of the simulated network. All chances are 0...1 and drawn from the simulation's generator.
 package struct NetworkModel: Sendable {

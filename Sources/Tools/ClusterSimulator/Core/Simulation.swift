@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// A deterministic event loop with virtual time for nodes numbered from 0. It knows no protocol. Its user takes one
 /// occurrence after the other, lets the node's state machine handle it, and carries out the directives.

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 
 /// A message on the simulated network: a request or an answer of the peer protocol or of a registry.

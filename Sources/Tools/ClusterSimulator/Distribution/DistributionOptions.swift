@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 
 /// Options of a run with one image and many cold nodes. Rates are in bytes per second.
 package struct DistributionOptions: Sendable {

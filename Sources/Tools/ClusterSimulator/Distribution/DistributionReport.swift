@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 
 /// The counters of a run.

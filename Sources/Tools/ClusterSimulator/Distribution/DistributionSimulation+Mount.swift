@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 
 /// Mounting: the requests to trackers, as the agent makes them, and the reader.

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 
 /// Faults of the paths between nodes, and the probes that follow them.
 extension DistributionSimulation {

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 
 /// The asking side for metadata and whole layers. It runs `PeerSearch`, as the agent's `PartClient` does, and each chunk
 /// of the image stands for one object. Wrong bytes are detected at once, although a real piece is verified with its layer.

@@ -1,4 +1,4 @@
-import ChunkResolution
+import FetchScheduling
 
 /// A tunable of the choice of a source, and a value that removes its effect.
 package struct Tunable: Sendable {

@@ -1,5 +1,5 @@
-import ChunkModel
-import ChunkResolution
+import ChunkCore
+import FetchScheduling
 import Gossip
 
 /// Rolls out the builds of many services while nodes are replaced, and counts what the registry has to send.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Gossip
 
 /// Nodes prefetch one new build, and elect its leader with the agent's own `RolloutElection`.

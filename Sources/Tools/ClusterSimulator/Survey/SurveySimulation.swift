@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Gossip
 
 /// Node 0 surveys the cluster with the agent's own scheduler, codec and tally.

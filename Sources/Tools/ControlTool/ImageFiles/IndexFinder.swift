@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ImageBuild
 import LazyIndex
 import OCISpec

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Concurrency
 import ImageBuild
 import ImageFormat

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// An image as users of Docker name it: `nginx:1.27`, a repository with all its tags, `NAME@DIGEST`, or the start of an ID.

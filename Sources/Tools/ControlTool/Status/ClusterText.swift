@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import ControlAPI
 
 /// The output of `stat --cluster` and `images --cluster` for people.

@@ -1,5 +1,5 @@
 import ArgumentParser
-import ChunkModel
+import ChunkCore
 import OCISpec
 
 /// The options that choose the files of a model and their layout. They become part of its reference.

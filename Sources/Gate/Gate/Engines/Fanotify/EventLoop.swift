@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// The one thread that reads the events of a shard's fanotify group. More threads make a single reader slower
 /// (docs/internals/kernel.md, law 14).

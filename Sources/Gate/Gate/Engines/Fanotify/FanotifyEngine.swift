@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// EROFS reads the backing files themselves, and their marks raise pre-content events (Linux 6.14).
 struct FanotifyEngine: Engine {

@@ -1,6 +1,6 @@
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// Replaces a FUSE connection that was aborted, through fusectl or by the kernel's request timeout (docs/internals/kernel.md,
 /// law 32). The worker makes way for a successor, which recovers as if the connection had died with all of chunkgate.

@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// An engine whose reads arrive through FUSE. These engines differ only in how they mount an image. Each serves the

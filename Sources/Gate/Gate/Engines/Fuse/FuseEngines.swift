@@ -1,7 +1,7 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// EROFS reads device files. Complete images, and kernels without safe file-backed mounts, get loop devices. Where there
 /// is no EROFS or no loop device, the image is served as a tree.

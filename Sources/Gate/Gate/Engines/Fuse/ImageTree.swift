@@ -1,8 +1,8 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
-import PreContent
+import ReadInterception
 
 /// The tree of one mounted image as a file system in user space, for kernels without EROFS. Names and metadata come
 /// from the bootstrap, which stays in memory. A read of data waits until the gate lets it go on. Thread-safe.

@@ -1,8 +1,8 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// The mounted images whose trees this process serves, since the kernel has no EROFS. One thread per image takes its

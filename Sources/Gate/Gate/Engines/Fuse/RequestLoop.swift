@@ -1,6 +1,6 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Synchronization
 
 /// Gives reads that came through FUSE to the shards of their blobs.

@@ -1,6 +1,6 @@
 import Glibc
 import ImageFormat
-import PreContent
+import ReadInterception
 
 /// The answer to a request for names or metadata. A value: it needs nothing but the tree.
 enum TreeAnswer {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import LinuxSystem
 
 /// The chunks of another blob against which a client can decode deltas: docs/internals/formats/peer-protocol.md,

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The answer to a request that breaks the protocol: a status and a bounded reason.
 package struct PeerCallError: Error, Sendable, Equatable {

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The urgency of a chunk for the asker: a reader waits, a reader will soon wait, or none does.
 package enum PeerRank: String, Sendable, CaseIterable, Comparable {

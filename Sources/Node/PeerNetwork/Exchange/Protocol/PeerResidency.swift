@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The chunks of a blob that a node has, as bits from a first chunk on. It is only a hint. Value type.
 package struct PeerResidency: Sendable, Equatable {

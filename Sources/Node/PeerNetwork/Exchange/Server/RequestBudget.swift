@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// The limits of what a peer's requests may cost this node, and of how many may run at once. Pure value; `now` is any
 /// monotonic clock.

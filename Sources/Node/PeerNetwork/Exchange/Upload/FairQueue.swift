@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Orders peers that wait for a scarce thing: the most urgent rank first, within a rank one request per peer in turn,
 /// within a peer in the order of arrival. Pure value; the order depends only on the calls.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Limits of what is sent to peers. They can change at run time. Value type.
 package struct UploadLimits: Sendable, Equatable {

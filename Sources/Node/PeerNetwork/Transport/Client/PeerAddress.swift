@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import Glibc
 
 /// The address of a peer: a numeric address and a port. It is only a hint, since a peer is identified by its name.

@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 
 /// Limits the handshakes of a server, and its connections per node name. Pure value; `now` is any monotonic clock.
 ///

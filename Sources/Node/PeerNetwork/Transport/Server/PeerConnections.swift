@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import HTTPServing
 import NIOCore
 import Synchronization

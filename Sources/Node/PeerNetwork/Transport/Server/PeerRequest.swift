@@ -1,4 +1,4 @@
-import ChunkModel
+import ChunkCore
 import NIOCore
 
 /// One request of a peer whose name the handshake has proven. Value type.

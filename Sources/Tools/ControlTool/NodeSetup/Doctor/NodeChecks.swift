@@ -2,7 +2,7 @@ import ControlAPI
 import Glibc
 import Integrity
 import LinuxSystem
-import PreContent
+import ReadInterception
 import Settings
 
 /// The checks of `chunkctl doctor` that need no agent. Those that judge a value are pure and take it as an argument.
