@@ -3,6 +3,33 @@ import Testing
 
 @Suite("Tidiness")
 struct TidinessTests {
+    /// Words of identifiers for which the manual has a standard term: docs/internals/glossary.md.
+    private static let bannedNames: [String] = [
+        "Book", "Chore", "ChunkPlace", "FetchPipeline", "Keeper", "KeptLayers", "LayerPlaces", "Mishap", "Namesake",
+        "Ordinary", "Patience", "Scene", "SharedPull", "Shop", "StandIn", "UploadDesk", "Vouched", "Voucher",
+        "WholeImage", "Workplace", "Workshop", "isGraduated", "keeper", "patience", "voucher", "workshop",
+    ]
+    /// The names of a metric and of two tunables follow these identifiers.
+    private static let releasedNames: [String] = [
+        "busyPatience", "falseVouchers", "limits.patience", "p.patience", "package var patience",
+    ]
+
+    @Test("the code uses the manual's words")
+    func namesAreStandard() throws {
+        let pattern = "(\(Self.bannedNames.joined(separator: "|")))s?([^a-z]|$)"
+        // grep narrows the search, which would take seconds in unoptimized code.
+        let (status, said) = try Repository.run([
+            "grep", "-rnE", "--include=*.swift", "--exclude-dir=Generated", pattern, "Sources", "Tests",
+        ])
+        #expect(status == 0, "the list itself must be found")
+        func isBanned(_ line: Substring) -> Bool {
+            let code = Self.releasedNames.reduce(Tidiness.withoutCommentOrStrings(line)) { $0.replacing($1, with: "") }
+            return code.range(of: pattern, options: .regularExpression) != nil
+        }
+        #expect(said.split(separator: "\n").filter(isBanned) == [])
+        #expect(isBanned("let gatePatience = 1") && !isBanned("case attestation = \"voucher\"  // keeper"))
+    }
+
     @Test("sources are finished, and say why where they go around the compiler")
     func sourcesAreTidy() throws {
         let files = Repository.swiftFiles
