@@ -102,6 +102,10 @@ import Testing
                 _ = try await agent.service.mountVolume(VolumeRequest(reference: references[1])) { _ in }
             }
             #expect(error.contains("does not match the image"))
+            let requester = try Requester.pod(VolumeRequest(reference: references[1]))
+            let unproven = try await agent.images.resolver.resolve(references[1], for: requester).manifest
+            let refusal = await failure { _ = try await agent.images.opener.open(unproven, name: nil, mount: true) }
+            #expect(refusal.contains("was not checked"))
         }
     }
 

@@ -61,8 +61,7 @@ final class Mounter: Sendable {
                     {
                         try await images.opener.pull(manifest, progress: $0)
                     }
-                    try await images.challenge.check(pulled)
-                    return pulled
+                    return try await images.challenge.check(pulled)
                 }
             }
         }

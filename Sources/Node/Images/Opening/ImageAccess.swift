@@ -70,7 +70,7 @@ struct ImageAccess {
     func admit(_ opened: GateClient.Opened) -> Admission { Admission(image: opened.info.manifest, isOpen: true) }
 
     func authorize(_ pulled: ResolvedManifest, _ admission: Admission) async throws -> AuthorizedImage {
-        guard admission.image == pulled.digest,
+        guard admission.image == pulled.digest, !OriginChallenge.isPending(for: pulled),
             !pulled.isModel || admission.isOpen || pulled.modelGrant?.covers(pulled) == true
         else { throw AgentError(.image, "access to image \(pulled.digest) was not checked") }
         let known: GateProtocol.ImageInfo? = table.states[pulled.digest]?.info

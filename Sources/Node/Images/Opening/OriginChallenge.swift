@@ -16,6 +16,11 @@ import Zstandard
 ///
 /// A tenant's own registry can list any digest, and the data would then come from this node or its peers. Thread-safe.
 package final class OriginChallenge: Sendable {
+    /// Proof that a request has passed `check`.
+    struct Proof: Sendable {
+        fileprivate let reference: Reference
+    }
+
     private struct Claim: Hashable {
         let repository: String
         let blob: BlobKey
@@ -35,8 +40,16 @@ package final class OriginChallenge: Sendable {
         (self.kinds, self.layers, self.work) = (kinds, layers, work)
     }
 
+    /// Whether a tenant's request has yet to pass `check`. A model that consists of files has nothing to challenge.
+    static func isPending(for manifest: ResolvedManifest) -> Bool {
+        guard manifest.request.requester?.isExclusive == true else { return false }
+        if manifest.isModel, manifest.allLayers.allSatisfy(\.isFile) { return false }
+        return manifest.originProof?.reference != manifest.request.reference
+    }
+
     /// Throws unless the requested repository of a pulled image serves its data to its requester.
-    package func check(_ manifest: ResolvedManifest) async throws {
+    /// - Returns: the manifest with the proof that `ImageAccess` requires.
+    package func check(_ manifest: ResolvedManifest) async throws -> ResolvedManifest {
         let origin: Reference = manifest.request.reference
         let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
         // The files of models have their own proof: FileAccess.
@@ -49,6 +62,9 @@ package final class OriginChallenge: Sendable {
                 proven.insert(claim)
             }
         }
+        var checked: ResolvedManifest = manifest
+        checked.originProof = Proof(reference: origin)
+        return checked
     }
 
     private func check(_ blob: BlobParts, at origin: Reference, _ registry: RegistryClient) async throws {

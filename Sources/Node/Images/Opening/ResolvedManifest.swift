@@ -37,6 +37,7 @@ package struct ResolvedManifest: Sendable {
     /// The key of each file of a model, by layer ID. Empty for a public model, and before `ModelPuller` has set it.
     var fileKeys: [Digest: ManifestKey] = [:]
     var modelGrant: ModelGrant?
+    var originProof: OriginChallenge.Proof?
     /// What the lookup of indexes has found out for the download of the layers that are still missing: their keys, the
     /// copies that peers have, and why each is not lazy. The last two are by diff ID.
     var layerKeys: LayerKeys.Keys = [:]
