@@ -78,6 +78,23 @@ import Testing
         }
     }
 
+    @Test func metadataStaysWhileAnotherManifestIsUnreadable() async throws {
+        let fixture = try AgentFixture()
+        let image = try await TestImage.push(
+            [UInt8](repeating: 1, count: 1 << 19), to: "\(fixture.host)/a:1", compressed: false, host: fixture.host)
+        let content: String = fixture.state + "/agent/content"
+        let other = GateProtocol.ImageInfo(
+            manifest: image.blob, mounted: false, tainted: false, bootstrapSize: 1, path: "", blobs: [])
+        try await fixture.run(fixture.onlyWhatIsRead) { agent in
+            _ = try await agent.service.mount(MountRequest(reference: image.reference))
+            try Command.run("ln", "-s", "missing", "\(content)/\(other.manifest.hex).manifest")
+            await Task { @ImageActor in agent.images.table.states[other.manifest] = .init(info: other) }.value
+            _ = try await agent.images.evictor.removeOnRequest(image.manifest, name: image.reference)
+            let names: [String] = try Directory.names(content)
+            #expect(names.contains { $0.hasSuffix(".index") })
+        }
+    }
+
     @Test func readersWhoHaveWaitedComeBeforePeersButNotForLong() async throws {
         let fixture = try AgentFixture()
         let authority = try await TestAuthority.make()

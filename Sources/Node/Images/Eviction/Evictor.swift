@@ -154,7 +154,7 @@ package struct Evictor {
             content.remove(.image, digest)
             return content.listing(of: digest)
         }
-        await table.readListings(dependencies)
+        let areAllListed: Bool = await table.readListings(dependencies)
         // It is being pulled again, or the other images are not known. If it stays away, `MetadataSweeper` comes.
         guard locks.held[digest] == nil, table.isComplete else { return }
         let needed: Set<Digest> = Set(locks.neededLayers.joined())
@@ -171,6 +171,8 @@ package struct Evictor {
         }
         await dependencies.disk.run {
             for name in names { content.remove(.access, name) }
+            // An unreadable manifest may name the same files, so they are left to `MetadataSweeper`.
+            guard areAllListed else { return }
             content.removeFiles(of: digest, unshared: files)
             for index in indexes { content.remove(.index, index) }
         }

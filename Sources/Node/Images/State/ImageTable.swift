@@ -58,15 +58,22 @@ package final class ImageTable {
     }
 
     /// Reads the listings that are missing. Each is read once, when the first caller needs it.
-    func readListings(_ dependencies: ImageDependencies) async {
+    /// - Returns: false if one could not be read.
+    @discardableResult
+    func readListings(_ dependencies: ImageDependencies) async -> Bool {
+        var areAllRead: Bool = true
         for image in Array(states.unlisted) where states.unlisted.contains(image) {
-            // An unreadable one is tried again by the next caller.
-            await tolerating("cannot read a metadata file") { () async throws -> Void in
+            do {
                 let listing: ManifestListing? = try await dependencies.disk.run { [content = dependencies.content] in
                     try content.readListing(of: image)
                 }
                 states.note(listing, of: image)
+            } catch {
+                // The next caller tries again.
+                ToleratedErrors.note("cannot read a metadata file", error)
+                areAllRead = false
             }
         }
+        return areAllRead
     }
 }
