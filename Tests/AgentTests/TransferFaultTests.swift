@@ -159,6 +159,12 @@ import Testing
             _ = await PieceDownload(table: table, store: nil, source: source).answer(
                 0, mayFetch: true, wait: .zero, relays: nil)
             #expect(rank() == .ahead)
+
+            let pod: PieceSource = rig.source(source.origin)
+            #expect([pod, pod.forOthers, source].map { $0.isAwaited(layer) } == [true, false, false])
+            try await source.engine.writing(pod.download(layer, blob: layer, isFile: false)) {
+                #expect(pod.forOthers.isAwaited(layer) && source.isAwaited(layer))
+            }
         }
     }
 

@@ -239,7 +239,7 @@ package final class IndexOffers: Sendable {
 
     private func upload(_ layer: Descriptor, from pieces: LayerSpool?, orElse source: PieceSource) async throws {
         let table: PieceTable = pieces?.tables[layer.digest] ?? PieceTable(layer)
-        let download = PieceDownload(table: table, store: pieces, source: source)
+        let download = PieceDownload(table: table, store: pieces, source: source.forOthers)
         defer { table.freeBuffers() }
         for number in 0..<table.count {
             try await indexer.upload(

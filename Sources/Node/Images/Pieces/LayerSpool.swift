@@ -42,7 +42,7 @@ final class LayerSpool: PieceStore, PartProvider {
         self.parts = parts
         self.pieces = pieces
         self.file = file
-        self.source = source
+        self.source = source.forOthers
         state = Mutex(State(residency: PartResidency(.active, count: parts.count)))
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
     }

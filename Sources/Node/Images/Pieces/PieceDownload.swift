@@ -24,6 +24,19 @@ struct PieceSource: Sendable {
     var timeout: Duration = .seconds(600)
     /// Whether a piece of a large blob of this pull has arrived.
     let hasBegun: Monitor<Bool> = Monitor(false)
+    var isForOthers: Bool = false
+
+    /// This source for the pieces that only peers or the indexer need.
+    var forOthers: PieceSource {
+        var copy: PieceSource = self
+        copy.isForOthers = true
+        return copy
+    }
+
+    /// Whether a pod or a mount on this node waits for the blob. Otherwise a temporary copy of it is optional data.
+    func isAwaited(_ blob: Digest) -> Bool {
+        !isForOthers && !priority.isBackground || engine.queue.isAwaited(blob: blob)
+    }
 
     /// Whether no pod or mount waits for the layer at this moment.
     func isBackground(_ layer: Digest) -> Bool { engine.queue.priority(of: layer, atLeast: priority).isBackground }
@@ -235,7 +248,7 @@ struct PieceDownload: Sendable {
         let sender: NodeName? = try await source.fetcher.fetch(
             table.blob, piece: table.range(of: number), of: source.origin,
             bypassingCaches: attempt.route == .pastCaches,
-            isAwaited: !source.priority.isBackground || source.engine.queue.isAwaited(blob: digest),
+            isAwaited: source.isAwaited(digest),
             peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
         source.stalls.note(source.origin.name, isFromPeer: sender != nil)
         let memory = PieceTable.Location(file: buffer, offset: nil)
