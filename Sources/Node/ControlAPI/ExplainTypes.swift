@@ -103,9 +103,9 @@ package enum UnsharedReason: String, CaseIterable, Sendable {
     case smallPull = "small_pull"
 }
 
-/// One way to pull a layer in full.
+/// One way to pull a layer or a model's file.
 package struct ExplainedRoute: Codable, Equatable, Sendable {
-    /// `peers` (rebuilt from their chunks) or `download`.
+    /// `lazy`, `peers` (rebuilt from their chunks) or `download`.
     package var method: String
     /// The repository of a download.
     package var repository: String?
@@ -131,7 +131,7 @@ package struct ExplainedPull: Codable, Equatable, Sendable {
     package var whyNotLazy: String?
     /// `no_peers`, `policy`, `keyed`, `no_space` or `small_pull`; nil if peers were asked first.
     package var whyNotShared: String?
-    /// The planned routes, in order; nil unless chunkd pulled the layer in full.
+    /// The planned routes, in order; nil unless chunkd pulled the layer.
     package var routes: [ExplainedRoute]?
 
     package init(layer: Digest?, method: String, whyNotLazy: String? = nil, whyNotShared: String? = nil) {

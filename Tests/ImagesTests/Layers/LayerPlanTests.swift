@@ -86,6 +86,16 @@ import Testing
         for (error, failure) in table { #expect(LayerPuller.failure(error, hasPiecesFromPeers: true) == failure) }
     }
 
+    @Test func explainSaysWhyAFileIsDownloaded() {
+        let table: [(isDuplicate: Bool, isStreamed: Bool, reason: LayerPlan.Reason)] = [
+            (false, false, .unindexedFile), (false, true, .streamed), (true, true, .otherAccess),
+        ]
+        for row in table {
+            let route = LayerPlan.fileRoute(from: "a", isDuplicate: row.isDuplicate, isStreamed: row.isStreamed)
+            #expect(route == ExplainedRoute(method: "download", repository: "a", why: row.reason.rawValue, used: true))
+        }
+    }
+
     @Test func explainMarksTheRouteThatDelivered() {
         var plan = LayerPlan(Facts(peerHasChunks: true))
         _ = plan.step(after: .noUsableCopy)

@@ -138,6 +138,7 @@ def test_large_zstd(scene):
     scene.seed(first, image)
     second.containerd.pull(image)
     equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
+    assert "it has a trusted index" in second.text("explain", image.reference)
     assert scene.registry.sent[layer.digest] <= SAMPLE
     with first.agent_stopped():
         assert not second.is_complete(image)

@@ -1,6 +1,6 @@
 import ControlAPI
 
-/// How a missing tar layer comes to the node, and why: docs/internals/architecture.md, "The plan of a layer". Pure value.
+/// How a missing layer comes to the node, and why: docs/internals/architecture.md, "The plan of a layer". Pure value.
 struct LayerPlan: Sendable {
     // MARK: - Lazy or full
 
@@ -30,7 +30,16 @@ struct LayerPlan: Sendable {
         return lookup.isUnusable ? .unusableIndex : .noIndex
     }
 
-    // MARK: - The routes of a full pull
+    /// The only route of a layer or a model's file whose index the gate has accepted.
+    static let lazyRoute = ExplainedRoute(method: "lazy", repository: nil, why: Reason.indexed.rawValue, used: true)
+
+    /// The only route of a model's file without an index: no other repository proves the request's access.
+    static func fileRoute(from repository: String, isDuplicate: Bool, isStreamed: Bool) -> ExplainedRoute {
+        let reason: Reason = isDuplicate ? .otherAccess : isStreamed ? .streamed : .unindexedFile
+        return ExplainedRoute(method: "download", repository: repository, why: reason.rawValue, used: true)
+    }
+
+    // MARK: - The routes of a tar layer's full pull
 
     /// What is known when the layer gets its slot.
     struct Facts {
@@ -49,6 +58,10 @@ struct LayerPlan: Sendable {
     }
 
     enum Reason: String {
+        case indexed = "it has a trusted index"
+        case unindexedFile = "the file has no usable index"
+        case streamed = "a client of the Hub service needs the whole file"
+        case otherAccess = "the stored copy was obtained with other access rights"
         case deltas = "nobody waits for it, and an earlier build allows deltas"
         case chunksOnPeer = "a peer has its chunks, and none has all compressed pieces"
         case piecesOnPeer = "a peer has all compressed pieces"

@@ -108,6 +108,7 @@ struct ModelPuller {
                     progress(archiveBytes + $0, archiveBytes + fileBytes)
                 }
             }
+            for job in needed { report(job, of: manifest) }
             dependencies.metrics.layers["pulled"].increment(by: UInt64(needed.count))
             dependencies.logger.info(
                 "files pulled",
@@ -119,6 +120,16 @@ struct ModelPuller {
         }
         manifest.modelGrant = ModelGrant(manifest)
         return manifest
+    }
+
+    private func report(_ job: FilePuller.Job, of manifest: ResolvedManifest) {
+        let route: ExplainedRoute = LayerPlan.fileRoute(
+            from: manifest.request.reference.name, isDuplicate: job.isDuplicate, isStreamed: manifest.request.isStreamed
+        )
+        var pull = ExplainedPull(
+            layer: job.layer, method: route.method, whyNotLazy: manifest.fullReasons[job.layer]?.rawValue)
+        pull.routes = [route]
+        dependencies.reports.note(pull, of: manifest.digest)
     }
 
     /// One job for each distinct file with data. A key that the same repository has shown before is reused.

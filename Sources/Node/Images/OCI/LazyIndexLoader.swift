@@ -134,9 +134,11 @@ struct LazyIndexLoader: Sendable {
     /// Records why each layer that is still missing cannot be lazy.
     private func explain(_ progress: inout Progress, _ failures: IndexSources.Failures) {
         for diffID in progress.added {
-            node.reports.note(ExplainedPull(layer: diffID, method: "lazy"), of: progress.manifest.digest)
+            var pull = ExplainedPull(layer: diffID, method: "lazy")
+            pull.routes = [LayerPlan.lazyRoute]
+            node.reports.note(pull, of: progress.manifest.digest)
         }
-        for layer in progress.manifest.missingDiffIDs {
+        for layer in progress.manifest.missingLayers {
             progress.manifest.fullReasons[layer.diffID] = LayerPlan.whyNotLazy(
                 LayerPlan.Lookup(
                     rejection: progress.results[layer.diffID]?.rejection,

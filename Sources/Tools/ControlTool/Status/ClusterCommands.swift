@@ -50,7 +50,8 @@ enum ExplainText {
         var rows: [[String]] = []
         for layer in layers {
             for route in layer.routes ?? [] {
-                let name: String = route.repository.map { "download \($0)" } ?? "rebuild"
+                let method: String = route.method == "peers" ? "rebuild" : route.method
+                let name: String = route.repository.map { "\(method) \($0)" } ?? method
                 rows.append([layer.layer?.short ?? "all", name, route.used ? "yes" : "no", route.why])
             }
         }
