@@ -71,6 +71,7 @@ struct DownloadQueueTests {
         var queue = DownloadQueue()
         var pulls: [Digest: [DownloadPriority]] = [:]
         var started: Set<Digest> = []
+        var mirrored: Set<Digest> = []
         func end(_ layer: Digest) {
             queue.remove(layer)
             started.remove(layer)
@@ -90,6 +91,16 @@ struct DownloadQueueTests {
                 }
                 pulls[layer, default: []].append(priority)
             }
+            let blob = Self.layers[random(Self.layers.count)]
+            let before: [Digest] = queue.running.map(\.layer)
+            if random(3) == 0 {
+                let isBegun: Bool = queue.beginMirroring(blob)
+                #expect(isBegun != mirrored.contains(blob), "the mirror is refused only a second download of a blob")
+                mirrored.insert(blob)
+            } else if mirrored.remove(blob) != nil {
+                queue.endMirroring(blob)
+            }
+            #expect(queue.running.map(\.layer) == before && (mirrored.isEmpty || queue.delaysPreheating))
             let writers = Set(queue.running.map(\.layer))
             #expect(writers.count == queue.running.count && writers.isSuperset(of: started))
             #expect(queue.running.count + queue.waiting.count == pulls.count)
@@ -101,6 +112,7 @@ struct DownloadQueueTests {
             }
         }
         while let download = queue.running.first { end(download.layer) }
+        for blob in mirrored { queue.endMirroring(blob) }
         #expect(pulls.isEmpty && !queue.delaysPreheating)
     }
 }
