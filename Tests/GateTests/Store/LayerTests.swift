@@ -27,8 +27,10 @@ import Testing
 
     private func open() throws -> Store { try Store(root: scratch.appending("gate"), kept: [:]) { _, _ in } }
 
-    private func write(to store: Store) throws -> Blob {
-        let draft = try store.layers.begin(layer)
+    private func write(to store: Store) throws -> Blob { try write(archive, to: store) }
+
+    private func write(_ archive: [UInt8], to store: Store) throws -> Blob {
+        let draft = try store.layers.begin(SHA256.hash(archive))
         try archive.withUnsafeBytes { try draft.append($0) }
         return try #require(try store.layers.add(draft, try draft.finish()))
     }
@@ -117,7 +119,12 @@ import Testing
         let store = try open()
         let blob = try write(to: store)
         try makeIndexUnreadable(in: store)
-        #expect(throws: StoreError.self) { try store.removeUnnamedBlobs(kept: [layer]) }
+        var tar = TarArchive()
+        tar.add("other", .file, [UInt8](repeating: 1, count: 100_000))
+        let other = try write(tar.whole, to: store)
+        _ = try store.removeUnnamedBlobs(kept: [layer])
+        #expect(blob.isInPlace && !other.isInPlace)
+        _ = try open().removeUnnamedBlobs(kept: [layer])
         #expect(blob.isInPlace)
     }
 

@@ -1,6 +1,5 @@
 import ChunkCore
 import Glibc
-import Glibc
 import LinuxSystem
 
 /// The name of a skeleton's directory in `lower`. It is short, since 127 of them must fit into the options of an overlay.

@@ -60,6 +60,9 @@ final class BlobStore: Sendable {
         return forgotten
     }
 
+    /// The key of the blob in a directory; nil unless the blob is open.
+    func key(ofOpen name: String) -> ResidencyMap.Key? { blobs.withLock { $0[name]?.key } }
+
     /// Forgets the blob of a directory that was removed.
     func forget(_ name: String) -> RemovedBlob {
         let (dataName, readerName) = Self.keptNames(name)

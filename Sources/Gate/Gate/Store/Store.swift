@@ -87,9 +87,12 @@ struct Store {
             }
         }
         unnamed = try index.read { table in unnamed.filter { table.byBlob[$0] == nil } }
-        // A kept layer that cannot be read may need any blob.
         for layer in kept where !unnamed.isEmpty {
-            if let name: String = try blob(of: layer) { unnamed.remove(name) }
+            do throws(StoreError) { if let name: String = try blob(of: layer) { unnamed.remove(name) } } catch {
+                // It may need any blob that is not known to be another layer's.
+                ToleratedErrors.note("cannot read a stored layer", error)
+                unnamed = unnamed.filter { (blobs.key(ofOpen: $0)?.blob ?? layer) != layer }
+            }
         }
         var removed: [RemovedBlob] = []
         var bytes: UInt64 = 0
