@@ -27,6 +27,24 @@ import Testing
         #expect(throws: (any Error).self) { try unreadable.unitText(.standard) }
     }
 
+    @Test func anUnreadableGenerationIsNoLossAndHidesNone() {
+        let paths: [NodePart: String] = [.containerd: "good", .ledger: "good", .programs: "good", .gate: "/bad"]
+        let generations = Generations(paths) { try $0 == "good" ? "OWN=3\nCOMMON=3\n" : unreadable.checkedText($0) }
+        #expect(generations.behind == [.agent])
+    }
+
+    @Test func theLastListOfIndexersGetsEachDistrustedKeyOnce() {
+        let expected = "distrust A\nCA\ndistrust B\n"
+        for list in ["distrust A\nCA", expected] {
+            #expect(HostMachine.list(list, distrusting: "distrust A\ndistrust B\n") == Array(expected.utf8))
+        }
+    }
+
+    @Test(arguments: [true, false]) func unreadableProvidersAreNotTakenForNone(isDirectory: Bool) {
+        #expect(missing.providerFiles(at: "/config", isDirectory: isDirectory) == [:])
+        #expect(unreadable.providerFiles(at: "/config", isDirectory: isDirectory) == nil)
+    }
+
     @Test func whatCannotBeReadCountsAsInUse() throws {
         let node = try observer(unreadable)
         #expect(node.leaseAge == 0)

@@ -315,12 +315,21 @@ final class HostMachine: Machine {
 
     /// The node's own list, and the chart's distrusted keys and CA. The gate reads the file at each use.
     private func trustIndexers() throws {
-        // A list without an unreadable part could lack its distrusted keys.
-        let own = try files.checkedRead("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
-        let chart = try [Self.distrustedKeys, Self.indexerAuthority].flatMap {
-            try NodeFiles(root: "").checkedRead($0) ?? []
+        let pod = NodeFiles(root: "")
+        let whole: [UInt8]? = tolerating("the CAs of indexers are not updated") {
+            let own = try files.checkedRead("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
+            return try own + [Self.distrustedKeys, Self.indexerAuthority].flatMap { try pod.checkedRead($0) ?? [] }
         }
-        try files.update(desired.paths.indexers, own + chart)
+        // A list without its unreadable part could lack distrusted keys, so the last one stays.
+        let path: String = desired.paths.indexers
+        try files.update(path, whole ?? Self.list(files.text(path) ?? "", distrusting: pod.text(Self.distrustedKeys)))
+    }
+
+    /// Adds those lines of `keys` that the list lacks.
+    static func list(_ list: String, distrusting keys: String?) -> [UInt8] {
+        let known = Set(list.split(separator: "\n"))
+        let added: [Substring] = (keys ?? "").split(separator: "\n").filter { !known.contains($0) }
+        return Array((list + added.map { "\n\($0)\n" }.joined()).utf8)
     }
 
     private func shareSettings() async throws {

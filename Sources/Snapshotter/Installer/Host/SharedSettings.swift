@@ -119,9 +119,7 @@ struct SharedSettings {
             let plugins = command.flag("image-credential-provider-bin-dir") ?? embedded?.providerDirectory,
             let kind = files.kind(config)
         else { return }
-        let sources =
-            try kind == S_IFDIR ? files.checkedNames(config).map { ($0, "\(config)/\($0)") } : [("config.yaml", config)]
-        let contents = try Dictionary(uniqueKeysWithValues: sources).compactMapValues { try files.checkedRead($0) }
+        guard let contents = files.providerFiles(at: config, isDirectory: kind == S_IFDIR) else { return }
         let variables = files.strings(of: kubelet, "environ").filter { $0.contains("=") }.map { "ENV=\($0)" }
         let lines = (["CONFIG=\(config)", "BIN_DIR=\(plugins)"] + variables).filter { $0.lines.count == 1 }
         try files.update(paths.providers, Array(lines.map { $0 + "\n" }.joined().utf8), mode: 0o600)
@@ -137,5 +135,15 @@ extension NodeFiles {
     func update(_ directory: String, to hosts: InlineHosts) throws {
         for (name, text) in hosts.files { try update("\(directory)/\(name)/hosts.toml", Array(text.utf8)) }
         for name in names(directory) where hosts.files[name] == nil { try remove("\(directory)/\(name)") }
+    }
+}
+
+extension NodeFiles {
+    /// The configuration of credential providers, by file name. Nil if any of it is unreadable.
+    func providerFiles(at path: String, isDirectory: Bool) -> [String: [UInt8]]? {
+        tolerating("the credential providers are not updated") {
+            let sources = try isDirectory ? checkedNames(path).map { ($0, "\(path)/\($0)") } : [("config.yaml", path)]
+            return try Dictionary(uniqueKeysWithValues: sources).compactMapValues { try checkedRead($0) }
+        }
     }
 }

@@ -52,9 +52,7 @@ final class StateRepair {
             $0[$1] = $1.generationFile(desired, root: runtime.root)
         }
         var entries: [InventoryEntry] = try await inventory(checksData: false)
-        // A missing file means that its part of the node was lost. An unreadable one does not.
-        let generations = Generations(
-            try paths.compactMapValues { try files.checkedText($0, limit: Generations.maxBytes) })
+        let generations = Generations(paths) { try files.checkedText($0, limit: Generations.maxBytes) }
         if generations.behind.isEmpty, settled?.instance == runtime.instance, settled?.inventory == entries { return }
         if generations.strandsLayers { entries = try await inventory(checksData: true) }
 
@@ -149,5 +147,23 @@ final class StateRepair {
         do {
             try files.write(path, String(decoding: earlier ?? [], as: UTF8.self) + "\(subject)\t\(detail)\n")
         } catch { log.say("the agent will not report this: \(error)") }
+    }
+}
+
+extension Generations {
+    /// A missing file means that its part of the node was lost. An unreadable one counts as current, and must not
+    /// prevent the repair, which replaces it.
+    init(_ paths: [NodePart: String], read: (String) throws -> String?) {
+        var texts: [NodePart: String] = [:]
+        var unreadable: [NodePart] = []
+        for (part, path) in paths {
+            do { texts[part] = try read(path) } catch {
+                ToleratedErrors.note("cannot read a generation", error)
+                unreadable.append(part)
+            }
+        }
+        let current: String? = Generations(texts).nextTexts.first
+        for part in unreadable { texts[part] = current }
+        self.init(texts)
     }
 }
