@@ -52,6 +52,15 @@ import Testing
         plans(send(.miss(ChunkKey(blob, chunk)), to: &scheduler, at: now))
     }
 
+    @Test(arguments: [FetchFailure.local, .transient(retryAfter: nil)])
+    func aLocalFailureDoesNotSendReadersToAnotherRepository(failure: FetchFailure) throws {
+        var scheduler = scheduler([BlobOrigin(here), BlobOrigin(there)])
+        let plan = try #require(miss(slow, 1, &scheduler).first)
+        let retries = plans(send(.rangeEnded(id: plan.id, delivered: 0, failure: failure), to: &scheduler))
+        #expect(retries.map(\.source) == [.registry(there)])
+        #expect(miss(slow, 100, &scheduler).map(\.source) == [.registry(failure == .local ? here : there)])
+    }
+
     @Test func aChunkWaitsForARangeThatBringsItAlongUnlessThatHasFailed() throws {
         var scheduler = scheduler()
         let index = Blobs.index(chunks: 4) { $0 }

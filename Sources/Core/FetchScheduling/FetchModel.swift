@@ -281,6 +281,8 @@ package enum FetchFailure: Error, Equatable, Sendable {
     case permanent
     /// The source does not have the blob now. Others may have it, so ask the next source.
     case absent
+    /// Like `transient`, but the cause is on this node, such as a lack of space. It does not count against the source.
+    case local
 
     var isRefusal: Bool { self == .permanent || self == .absent }
 }

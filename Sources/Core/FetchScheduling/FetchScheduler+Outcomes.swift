@@ -11,7 +11,7 @@ extension FetchScheduler {
         if let origin = range.source.origin {
             if delivered > 0 || failure == nil {
                 origins.noteWorked(origin, now)
-            } else if !range.isCancelled, failure != .absent {
+            } else if !range.isCancelled, failure != .absent, failure != .local {
                 origins.noteFailed(origin, now)
             }
         }

@@ -40,9 +40,9 @@ package struct RegistrySource: ChunkSource {
         case .unauthorized, .notFound, .tooLarge, .redirectRefused, .realmRefused, .credentials, .configuration,
             .digestMismatch, .sizeMismatch, .invalidDocument, .noMatchingPlatform:
             .permanent
-        case .cancelled, .unreachable, .rateLimited, .serverError, .unexpectedStatus, .malformedResponse, .circuitOpen,
-            .localFile:
+        case .cancelled, .unreachable, .rateLimited, .serverError, .unexpectedStatus, .malformedResponse, .circuitOpen:
             .transient(retryAfter: error.retryAfter)
+        case .localFile: .local
         }
     }
 }
