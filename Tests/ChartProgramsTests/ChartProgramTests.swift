@@ -183,6 +183,13 @@ import Testing
         #expect(try AgentStart(pod: pod).variables()["CHUNKD_SNAPSHOTTER_UNPACKED"] == "gke.gcr.io/*," + added)
     }
 
+    @Test func theAgentStartsWithUnreadableFilesAndReportsThem() throws {
+        let before: UInt64 = ToleratedErrors.count
+        let pod = PodEnvironment(variables: ["POD_IP": "10.0.0.1"], root: "/dev/null")
+        #expect(try AgentStart(pod: pod).variables().isEmpty)
+        #expect(ToleratedErrors.count > before)
+    }
+
     @Test func aGeneratedCertificateIsAccepted() throws {
         let domain = try IssuerRig.trustDomain()
         _ = try DevelopmentAuthority.create(

@@ -258,6 +258,8 @@ struct ImageFileTests {
         try source.require("pki", "issue", pki, "pipeline", "--indexer")
         try source.require("image", "index", image, "--cert", pki + "/pipeline.crt", "--key", pki + "/pipeline.key")
         #expect(try extract("untrusted", of: image, trusting: "/nonexistent").contains("is not signed by an indexer"))
+        let unreadable = try source.require("image", "ls", image, "--indexers", pki + "/ca.crt/file")
+        #expect(unreadable.contains("cannot read the CAs of indexers"))
         #expect(try !extract("lazy", of: image, trusting: pki + "/ca.crt").contains("downloaded in full"))
 
         let before = source.sent

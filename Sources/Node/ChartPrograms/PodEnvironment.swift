@@ -51,9 +51,13 @@ package struct PodEnvironment: Sendable {
         try KubernetesClient(environment: variables, directory: root + KubernetesClient.accountDirectory)
     }
 
-    /// The contents without final newlines; nil if the file is missing, unreadable or empty.
+    /// The contents without final newlines; nil if the file is missing or empty. An unreadable one is logged and
+    /// counted, and is nil too: an agent that did not start over it would stall the node's readers.
     func text(of path: String) -> String? {
-        var bytes = (try? File(path: root + path, flags: O_RDONLY).contents(limit: Self.maxFileBytes)) ?? []
+        let contents: [UInt8]? = tolerating("cannot read a file of the pod", mayBeMissing: true) {
+            try File(path: root + path, flags: O_RDONLY).contents(limit: Self.maxFileBytes)
+        }
+        var bytes: [UInt8] = contents ?? []
         while bytes.last == UInt8(ascii: "\n") { bytes.removeLast() }
         return bytes.isEmpty ? nil : String(decoding: bytes, as: UTF8.self)
     }

@@ -72,10 +72,17 @@ package struct ImageOpener: Sendable {
             blobs: image.blobs.map { BlobDevice(blob: $0, reader: reader, work: work) }, work: work)
     }
 
+    /// The indexers' CAs. An unreadable file is only reported, since every image can be read without an index.
+    static func authorities(in path: String) -> [UInt8] {
+        tolerating("cannot read the CAs of indexers, so none is trusted", mayBeMissing: true) {
+            try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)
+        } ?? []
+    }
+
     private func modelOpener(
         _ location: ImageDestination, _ reader: any ImageReader, _ published: Digest, _ work: WorkQueue
     ) async -> ModelOpener {
-        let pem: [UInt8] = (try? File(path: indexers, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
+        let pem: [UInt8] = Self.authorities(in: indexers)
         let finder: IndexFinder = IndexFinder(client: registry, repository: indexRepository)
         // A model is readable without an index.
         let index: IndexFinder.Found? = await tolerating("cannot read the model's lazy index") {

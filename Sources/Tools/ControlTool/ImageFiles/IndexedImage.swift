@@ -39,7 +39,7 @@ struct IndexedImage {
         let image: OCIImage = try ImageBuildError.wrapping(.badSource, reference.description) {
             try OCIImage(manifest: manifest, config: config)
         }
-        let pem = (try? File(path: authorities, flags: O_RDONLY).contents(limit: 1 << 20)) ?? []
+        let pem: [UInt8] = ImageOpener.authorities(in: authorities)
         let found: IndexFinder.Found?
         do { found = try await finder.index(of: digest, at: .registry(reference), trusting: pem) } catch {
             return .failure(Unusable(reason: "its lazy index cannot be read: \(error)"))
