@@ -29,6 +29,8 @@ final class LayerGate: Sendable {
     /// Bytes that were given in all, and bytes that the disk has for a layer.
     let taken = Mutex(0)
     let room = Mutex(Int.max)
+    /// Whether another image's index provides each layer as soon as its first bytes arrive.
+    let dropsDrafts = Mutex(false)
     /// The files of models that are being written, by layer ID.
     private let models = Mutex<[Digest: (content: FileContent, draft: File)]>([:])
     private let complete = Mutex<Set<Digest>>([])
@@ -72,6 +74,10 @@ final class LayerGate: Sendable {
         case .appendLayer(let layer, count: 0): drafts.withLock { $0[layer] = nil }
         // As an earlier chunkgate does.
         case .resumeFile: return ENOSYS
+        case .beginLayer(let layer) where dropsDrafts.withLock({ $0 }) && layers.contains(layer): return EEXIST
+        case .appendLayer(let layer, _) where dropsDrafts.withLock({ $0 }):
+            complete.withLock { _ = $0.insert(layer) }
+            return ENOENT
         case .beginLayer(let layer): drafts.withLock { $0[layer] = [] }
         case .beginFile(let file, let again):
             if !again, layers.contains(file.layerID) { return EEXIST }

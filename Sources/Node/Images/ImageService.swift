@@ -129,7 +129,8 @@ package struct ImageService: Sendable {
         dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(
             dependencies: dependencies, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
-            exchange: exchange, offers: offers, table: table, earlier: earlier)
+            exchange: exchange, offers: offers, table: table, earlier: earlier,
+            access: LayerAccess(dependencies, table, puller))
         (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: dependencies.content, disk: dependencies.disk),
@@ -137,9 +138,7 @@ package struct ImageService: Sendable {
         auditor = IndexAuditor(dependencies, files)
         let models: ModelPuller = ModelPuller(
             dependencies: dependencies, table: table, recorder: recorder, images: images, files: files)
-        let kinds = ImageKinds(
-            dependencies: dependencies, puller: images, models: models, access: LayerAccess(dependencies, table, puller)
-        )
+        let kinds = ImageKinds(dependencies: dependencies, puller: images, models: models, access: images.access)
         opener = ImageOpener(
             dependencies: dependencies, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,

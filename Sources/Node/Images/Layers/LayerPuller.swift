@@ -22,6 +22,8 @@ struct DownloadContext: Sendable {
     var copies: [Digest: [PeerCopy]] = [:]
     /// Finds the bases of a layer, given its index and its headers. Nil unless the node has an earlier build.
     var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
+    /// The limit of a stored layer's archive, if the image has yet to prove that it has the layer.
+    var proofLimit: @Sendable (OCIImage.Layer) async throws -> UInt64? = { _ in nil }
     /// Called when the gate has a layer, whichever pull has brought it.
     var onArrived: @Sendable (OCIImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
@@ -125,6 +127,7 @@ package struct LayerPuller: Sendable {
         try await engine.pulling(layers.map(\.diffID), at: priority) {
             _ = try await layers.concurrentMap(width: width) {
                 try await pull($0, of: origins, routes, progress)
+                try await continueAsProof($0, from: origins[0], routes)
                 routes.onArrived($0)
             }
         }

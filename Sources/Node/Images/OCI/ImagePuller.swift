@@ -27,6 +27,7 @@ struct ImagePuller {
     let offers: IndexOffers?
     let table: ImageTable
     let earlier: EarlierBuilds
+    let access: LayerAccess
     /// After an upgrade, the keys of all stored layers are derived.
     let backgroundSemaphore = KeyedSemaphore(each: 2, all: 2)
 
@@ -89,6 +90,7 @@ struct ImagePuller {
         defer { for pull in pulls { pull.end() } }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
+        routes.proofLimit = { try await access.proofLimit(of: $0, in: await loader.located(manifest)) }
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
                 await earlier.plan(

@@ -1,0 +1,81 @@
+import ChunkCore
+import Cluster
+import Concurrency
+import ControlAPI
+import FetchScheduling
+import Fetching
+import Integrity
+import LazyIndex
+import LinuxSystem
+import Logging
+import OCISpec
+import RegistryClient
+
+// The proof that `LayerAccess` requires: an image's blob has the content of a layer that came with another image.
+extension LayerPuller {
+    // @unchecked: one task uses it, for one piece after the other.
+    private final class ArchiveHash: @unchecked Sendable {
+        var hasher = SHA256()
+        var size: UInt64 = 0
+    }
+
+    private static let proofPiecesAtOnce: Int = 4
+
+    /// Continues a download as a proof, if the gate has obtained the layer from another image meanwhile. It runs outside
+    /// the layer's flight, so pulls of other blobs do not wait for it. After a failure, `LayerAccess` decides.
+    func continueAsProof(_ layer: OCIImage.Layer, from source: PieceSource, _ routes: DownloadContext) async throws {
+        guard !layers.isObtained(layer.pair), let spool = routes.pieces[layer.descriptor.digest],
+            spool.tables[layer.descriptor.digest]?.held.isEmpty == false, let limit = try await routes.proofLimit(layer)
+        else { return }
+        do { try await prove(layer, from: source, spool: spool, limit: limit) } catch {
+            try Task.checkCancellation()
+            ToleratedErrors.note("cannot verify a layer with the pieces of its download", error)
+        }
+    }
+
+    /// Compares all of a blob with its diff ID, and notes the pair as obtained.
+    /// - Parameter limit: the archive has no more bytes than this.
+    func prove(_ layer: OCIImage.Layer, from source: PieceSource, spool: LayerSpool? = nil, limit: UInt64) async throws
+    {
+        let table: PieceTable = spool?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor)
+        var download = PieceDownload(table: table, store: spool, source: source)
+        download.source.timeout = .zero
+        defer { table.freeBuffers() }
+        do { try await compare(layer, download, limit: limit) } catch {
+            // Peers must not get these pieces.
+            if Self.isOfBytes(error) || (error as? AgentError)?.code == .image {
+                _ = await download.noteDigestMismatch()
+            }
+            throw error
+        }
+        download.confirm()
+        layers.noteObtained(layer.pair)
+    }
+
+    /// A sample would not do: most of a private layer may be public.
+    private func compare(_ layer: OCIImage.Layer, _ download: PieceDownload, limit: UInt64) async throws {
+        let mismatch = AgentError(
+            .image,
+            "layer \(layer.descriptor.digest) of \(download.source.origin.name) does not have the diff ID "
+                + "\(layer.diffID) that the image's config lists")
+        var pieces: OrderedDownload<[UInt8]> = download.pieces(
+            of: layer.diffID, guaranteed: Self.proofPiecesAtOnce, extra: SharedAllowance(0), download.bytes)
+        defer { pieces.close() }
+        let decoder = try LayerDecoder(layer.compression)
+        let archive = ArchiveHash()
+        while let piece = try await pieces.next(window: Self.proofPiecesAtOnce) {
+            decoder.add(piece.value)
+            try await work.run {
+                while try decoder.next(
+                    Int(LayerPieces.size),
+                    { bytes in
+                        archive.size += UInt64(bytes.count)
+                        guard archive.size <= limit else { throw mismatch }
+                        archive.hasher.update(bytes)
+                    })
+                {}
+            }
+        }
+        guard archive.hasher.finalize() == layer.diffID else { throw mismatch }
+    }
+}

@@ -1,0 +1,45 @@
+import ChunkCore
+import Concurrency
+import FetchScheduling
+import Integrity
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+import TestSupport
+import Testing
+
+@testable import Images
+
+@Suite("Downloads of layers that the gate has", .timeLimit(.minutes(3))) struct RepeatedDownloadTests {
+    private func withLayer(of size: Int, _ body: (PullRig, OCIImage, OCISpec.OCIImage.Layer) async throws -> Void)
+        async throws
+    {
+        let registry = try RegistryFixture.start()
+        defer { registry.stop() }
+        let image = try await OCIImage.push(to: registry, "app", layers: [size])
+        let blob = Descriptor(mediaType: "", digest: image.digests[1], size: UInt64(size))
+        try await PullTests().with(1, registry) {
+            try await body($0[0], image, .init(descriptor: blob, compression: .none, diffID: blob.digest))
+        }
+    }
+
+    @Test(arguments: [true, false]) func aDownloadThatLosesItsDraftBecomesTheProof(isHonest: Bool) async throws {
+        try await withLayer(of: isHonest ? 26_000_000 : 1000) { rig, image, honest in
+            let blob: Descriptor = honest.descriptor
+            let layer = isHonest ? honest : .init(descriptor: blob, compression: .none, diffID: SHA256.hash([1]))
+            let spool = try rig.share(image, in: try File.memory(name: "spool"))
+            var routes = DownloadContext(pieces: [blob.digest: spool])
+            routes.proofLimit = { _ in
+                #expect(rig.puller.engine.flights.running.isEmpty, "other pulls of the layer do not wait")
+                return blob.size
+            }
+            rig.gate.dropsDrafts.withLock { $0 = true }
+            let source = rig.puller.source(image.repository, for: nil, peers: nil)
+            try await rig.puller.pull([layer], of: [source], with: routes) { _ in }
+            #expect(rig.puller.layers.isObtained(layer.pair) == isHonest)
+            #expect(spool.tables[blob.digest]?.held.isEmpty == !isHonest)
+            #expect(rig.bytes(from: "registry/\(image.repository.registry)") == blob.size)
+        }
+    }
+}
