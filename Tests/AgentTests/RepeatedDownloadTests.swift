@@ -42,4 +42,25 @@ import Testing
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == blob.size)
         }
     }
+
+    @Test func aPodJoinsAndRaisesAProofWithoutASlot() async throws {
+        try await withLayer(of: 1000) { rig, image, layer in
+            let engine: DownloadEngine = rig.puller.engine
+            let pod: PieceSource = rig.source(image.repository)
+            let limit = TransferFaultTests.Barrier()
+            limit.isOpen.store(false, ordering: .sequentiallyConsistent)
+            let prefetch = PieceSource(
+                origin: pod.origin, fetcher: PieceFetcher(rig.registry, meter: limit.meter), peers: nil, engine: engine,
+                priority: .prefetch, stalls: pod.stalls, work: pod.work)
+            async let first: Void = rig.puller.prove(layer, from: prefetch, limit: 1000)
+            #expect(await Wait.eventually(.seconds(30)) { !engine.proofs.running.isEmpty })
+            async let second: Void = rig.puller.prove(layer, from: pod, limit: 1000)
+            #expect(await Wait.eventually(.seconds(30)) { !prefetch.isBackground(layer.diffID) })
+            #expect(engine.queue.running.isEmpty)
+            limit.isOpen.store(true, ordering: .sequentiallyConsistent)
+            _ = try await (first, second)
+            let admitted: UInt64 = limit.admitted.load(ordering: .sequentiallyConsistent)
+            #expect(admitted + rig.bytes(from: "registry/\(pod.origin.registry)") == 1000)
+        }
+    }
 }

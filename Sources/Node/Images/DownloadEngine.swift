@@ -9,6 +9,8 @@ final class DownloadEngine: Sendable {
 
     /// By layer: the only operation that may use its draft. It outlives its request, so that a retry continues it.
     let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
+    /// By repository and pair: the downloads that only verify a stored layer.
+    let proofs = SingleFlight<String, Void>()
     private let state = Mutex(DownloadQueue())
     private let changes = Signal()
     private let hasWaitingReaders: @Sendable () async -> Bool

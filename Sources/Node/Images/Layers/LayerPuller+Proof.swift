@@ -34,9 +34,37 @@ extension LayerPuller {
     }
 
     /// Compares all of a blob with its diff ID, and notes the pair as obtained.
+    ///
+    /// It takes no slot. The caller may hold its image's lock, so a pod would wait for whatever delays a prefetch's proof.
     /// - Parameter limit: the archive has no more bytes than this.
     func prove(_ layer: OCIImage.Layer, from source: PieceSource, spool: LayerSpool? = nil, limit: UInt64) async throws
     {
+        try await engine.pulling([layer.diffID], at: source.priority) {
+            // Another repository may be slow on purpose.
+            let (flight, isNew) = engine.proofs.begin("\(source.origin.name) \(layer.pair.id)") {
+                try await verify(layer, source, spool, limit: limit)
+            }
+            if isNew {
+                defer { flight.cancel() }
+                return try await flight.wait()
+            }
+            let silence: SilenceWatch? = source.fetcher.silence
+            do {
+                while try await flight.wait(atMost: silence?.limit) == nil {
+                    if silence?.endsRequests == true, silence?.isSilent(source.origin.name) == true { break }
+                }
+            } catch {
+                // The other pull reports its error, which may be due to its credentials.
+                try Task.checkCancellation()
+            }
+            try await verify(layer, source, spool, limit: limit)
+        }
+    }
+
+    private func verify(_ layer: OCIImage.Layer, _ source: PieceSource, _ spool: LayerSpool?, limit: UInt64)
+        async throws
+    {
+        if layers.isObtained(layer.pair) { return }
         let table: PieceTable = spool?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor)
         var download = PieceDownload(table: table, store: spool, source: source)
         download.source.timeout = .zero
