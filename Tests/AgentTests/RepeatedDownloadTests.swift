@@ -63,4 +63,19 @@ import Testing
             #expect(admitted + rig.bytes(from: "registry/\(pod.origin.registry)") == 1000)
         }
     }
+
+    @Test func downloadsForTheIndexerTakeBackgroundSlots() async throws {
+        try await withLayer(of: 1000) { rig, image, layer in
+            let pod: PieceSource = rig.source(image.repository)
+            let download = IndexerDownload(blob: layer.descriptor, spool: nil, source: pod)
+            func fillSlots(_ free: Int) async throws {
+                try #require(download.canStart == (free > 0))
+                #expect(pod.engine.hasSlot(for: pod.download(layer.diffID, blob: layer.diffID, isFile: false)))
+                if free > 0 { try await download.read { _, _ in try await fillSlots(free - 1) } }
+            }
+            try await fillSlots(8)
+            #expect(pod.engine.queue.running.isEmpty)
+            #expect(rig.bytes(from: "registry/\(pod.origin.registry)") == 8000)
+        }
+    }
 }

@@ -31,7 +31,14 @@ final class DownloadEngine: Sendable {
         try await body()
     }
 
-    /// Runs a download once it has a slot. Only the layer's flight may call this.
+    /// Whether the download would start at once.
+    func hasSlot(for download: DownloadQueue.Download) -> Bool {
+        var trial: DownloadQueue = queue
+        trial.add(download)
+        return trial.writer(of: download.layer) != nil
+    }
+
+    /// Runs a download once it has a slot. If it writes a layer, only the layer's flight may call this.
     func writing(_ download: DownloadQueue.Download, _ body: () async throws -> Void) async throws {
         update { $0.add(download) }
         defer { update { $0.remove(download.layer) } }

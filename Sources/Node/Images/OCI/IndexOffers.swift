@@ -196,10 +196,14 @@ package final class IndexOffers: Sendable {
     ) async throws -> Outcome {
         let pieces: [LayerSpool?] = progress.map { exchange.keep($0.layer.descriptor.digest, from: source.origin) }
         let hasSource: [Bool] = zip(progress, pieces).map { if case .nothing = $0.fallback { $1 != nil } else { true } }
+        let downloads: [IndexerDownload] = zip(progress, pieces).map {
+            IndexerDownload(blob: $0.layer.descriptor, spool: $1, source: source)
+        }
         let offered: [IndexProtocol.OfferedLayer] = progress.enumerated().map { number, entry in
             let hasBytes: Bool = pieces[number] != nil || isLate && hasSource[number]
+            let canStart: Bool = if case .registry = entry.fallback { downloads[number].canStart } else { true }
             return IndexProtocol.OfferedLayer(
-                entry.layer, proof: entry.proof, canUpload: hasBytes && !entry.isAbandoned)
+                entry.layer, proof: entry.proof, canUpload: hasBytes && canStart && !entry.isAbandoned)
         }
         let states: [IndexProtocol.LayerState] = try await indexer.offer(
             offered, of: image, named: source.origin, isOfLayer: isOfLayer)
@@ -209,7 +213,9 @@ package final class IndexOffers: Sendable {
             if pieces[number] == nil, case .archive(let archive) = progress[number].fallback {
                 try await archive.read { try await indexer.upload($0, of: progress[number].layer.diffID, at: $1) }
             } else {
-                try await upload(progress[number].layer.descriptor, from: pieces[number], orElse: source)
+                try await downloads[number].read {
+                    try await indexer.upload($0, of: downloads[number].blob.digest, at: $1)
+                }
             }
             return .advanced
         }
@@ -235,16 +241,6 @@ package final class IndexOffers: Sendable {
             outcome = .advanced
         }
         return outcome
-    }
-
-    private func upload(_ layer: Descriptor, from pieces: LayerSpool?, orElse source: PieceSource) async throws {
-        let table: PieceTable = pieces?.tables[layer.digest] ?? PieceTable(layer)
-        let download = PieceDownload(table: table, store: pieces, source: source.forOthers)
-        defer { table.freeBuffers() }
-        for number in 0..<table.count {
-            try await indexer.upload(
-                try await download.bytes(of: number), of: layer.digest, at: table.range(of: number).lowerBound)
-        }
     }
 
     private func secret(of layer: OCIImage.Layer) async throws -> LayerSecret {
