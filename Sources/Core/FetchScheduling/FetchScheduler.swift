@@ -221,7 +221,7 @@ package struct FetchScheduler {
     var ranges: [UInt64: Range] = [:]
     var flights: [Digest: Flight] = [:]
     var quarantines: [BlobID: [Origin: Quarantine]] = [:]
-    var losses: LossTable = LossTable()
+    var losses = LossTable()
     var copiesInFlight = 0
     var nextRange: UInt64 = 1
     var nextSerial: UInt64 = 1

@@ -51,7 +51,7 @@ package final class AgentRuntime: Sendable {
     private let settings: AgentSettings
     let images: ImageService
     let gate: GateClient
-    private let fetchQueue: FetchEventQueue = FetchEventQueue()
+    private let fetchQueue = FetchEventQueue()
     let registry: RegistryClient
     private let decoders: DecodePool
     let disk: WorkQueue
@@ -143,7 +143,7 @@ package final class AgentRuntime: Sendable {
         let puller: LayerPuller = LayerPuller(
             registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, fetchQueue: fetchQueue,
             logger: logger)
-        let dependencies: ImageDependencies = ImageDependencies(
+        let dependencies = ImageDependencies(
             registry: registry, gate: gate, fetchQueue: fetchQueue, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster, publicManifests: publicManifests)
         if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: dependencies)) }

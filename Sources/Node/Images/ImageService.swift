@@ -99,7 +99,7 @@ package struct ImageService: Sendable {
         budget: SpaceBudget, shrinkMirror: @escaping SpaceManager.Shrink
     ) {
         (self.dependencies, self.exchange) = (dependencies, exchange)
-        let loader: ManifestLoader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
+        let loader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let copies: LayerCopies? = dependencies.cluster.map {
             LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))
         }
@@ -115,7 +115,7 @@ package struct ImageService: Sendable {
         resolver = ImageResolver(dependencies: dependencies, table: table, recorder: recorder, loader: loader)
         queries = ImageQueries(dependencies: dependencies, table: table, recorder: recorder, resolver: resolver)
         hydrator = Hydrator(dependencies.fetchQueue, table, settings.hydrate)
-        let traces: TraceFinder = TraceFinder(
+        let traces = TraceFinder(
             dependencies: dependencies, exchange: sources.exchange, lookups: sources.lookups)
         let learner: TraceLearner = TraceLearner(
             dependencies, table, sources.exchange, policy: sharing, isEnabled: settings.trace.isLearning)

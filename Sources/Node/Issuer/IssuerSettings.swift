@@ -5,7 +5,7 @@ import Settings
 
 extension AgentSettings.Cluster {
     func validTrustDomain() throws(AgentError) -> TrustDomain {
-        guard let domain: TrustDomain = TrustDomain(trustDomain) else {
+        guard let domain = TrustDomain(trustDomain) else {
             throw AgentError(.cluster, "cluster.trustDomain: \"\(trustDomain)\" is not a trust domain")
         }
         return domain

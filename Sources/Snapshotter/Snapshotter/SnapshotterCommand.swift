@@ -126,7 +126,7 @@ package struct SnapshotterCommand: ParsableCommand {
                 idMapsSkipSubmounts: idMapsSkipSubmounts, logger: logger)
         case .csi:
             let mounts: VolumeMounts = VolumeMounts(stateDirectory: stateDirectory, kubeletDirectory: kubeletDir)
-            let agent: VolumeAgent = VolumeAgent(path: socket, timeout: .seconds(progressSeconds))
+            let agent = VolumeAgent(path: socket, timeout: .seconds(progressSeconds))
             program = VolumeProgram(
                 VolumeService(mounts: mounts, agent: agent, isUnmountOnly: unmountOnly, logger: logger))
         }

@@ -107,7 +107,7 @@ extension File {
     }
 
     fileprivate func discard(allButLast count: Int) throws(SystemError) {
-        let excess: Int = Int(try size()) - count
+        let excess = Int(try size()) - count
         if excess > 0 { try retrying("fallocate") { clinux_punch(descriptor, 0, off_t(excess)) } }
     }
 }

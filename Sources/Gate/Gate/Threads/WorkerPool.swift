@@ -27,7 +27,7 @@ final class WorkerPool: Sendable {
 
     private struct State {
         var urgent: Queue = Queue()
-        var normal: Queue = Queue()
+        var normal = Queue()
         var running: Int = 0
         var threads: Int = 0
 

@@ -32,7 +32,7 @@ struct ModelPuller {
     let images: ImagePuller
     let files: FilePuller
     /// One pull per repository looks for indexes at a time. A second would find files that are not in the ledger yet.
-    let lookups: KeyedSemaphore = KeyedSemaphore(each: 1, all: .max)
+    let lookups = KeyedSemaphore(each: 1, all: .max)
 
     /// The manifest with all its layers and file keys.
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {

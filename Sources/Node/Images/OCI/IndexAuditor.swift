@@ -25,7 +25,7 @@ package final class IndexAuditor: Sendable {
     private let files: FilePuller
     private let audits: SingleFlight<Digest, Void> = SingleFlight()
     /// One download at a time, since each takes the file's size on disk.
-    private let semaphore: KeyedSemaphore = KeyedSemaphore(each: 1, all: 1)
+    private let semaphore = KeyedSemaphore(each: 1, all: 1)
     private let pausedUntil: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
 
     init(_ node: ImageDependencies, _ files: FilePuller) { (self.node, self.files) = (node, files) }

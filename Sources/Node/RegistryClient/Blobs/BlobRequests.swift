@@ -170,7 +170,7 @@ extension RegistryClient {
         patient.usesNewConnection = true
         // Readers have moved on from a mirror, so they would not use its copy.
         let size: UInt64? = call.range == nil || call.endpoint.isMirror ? nil : target.spooledSize
-        let warmed: BlobTarget = BlobTarget(
+        let warmed = BlobTarget(
             key: target.key, spooledSize: size, bypassesCaches: target.bypassesCaches, isAwaited: target.isAwaited)
         Task { [patient] in
             let started: ContinuousClock.Instant = .now

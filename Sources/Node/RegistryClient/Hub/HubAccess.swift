@@ -31,7 +31,7 @@ final class HubState: Sendable {
     /// The same for the few bytes that keep them waiting, which must not queue behind slow ranges.
     let samples = KeyedSemaphore(each: 16, all: 16)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
-    let semaphore: KeyedSemaphore = KeyedSemaphore(each: 1, all: 4)
+    let semaphore = KeyedSemaphore(each: 1, all: 4)
     let lent = LentTokens()
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)

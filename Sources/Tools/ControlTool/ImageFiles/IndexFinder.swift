@@ -49,9 +49,9 @@ package struct IndexFinder: Sendable {
                 }
             }
             for candidate in candidates {
-                var search: IndexSearch = IndexSearch(client, for: image, in: candidate)
+                var search = IndexSearch(client, for: image, in: candidate)
                 while let index = await search.next() {
-                    let reader: IndexPartReader = IndexPartReader(index, in: candidate.reference, client)
+                    let reader = IndexPartReader(index, in: candidate.reference, client)
                     let found: Found = Found(index: index, read: reader.read)
                     if await isChosen(found) { return found }
                 }

@@ -206,7 +206,7 @@ private struct IndexCarrier {
             throw damaged("layer \(diffID) has no metadata signed by an indexer")
         }
         // Earlier releases made indexes without this check.
-        let check: MountCheck = MountCheck(oci)
+        let check = MountCheck(oci)
         var seen: Set<Digest> = []
         for diffID in wanted where seen.insert(diffID).inserted {
             guard let parts = index.layers[diffID] else { continue }
