@@ -11,8 +11,16 @@ let strict: [SwiftSetting] = [
 
 /// The tests link the same optimized objects as the programs that ship, so those keep their internal symbols.
 let testable: [SwiftSetting] = [.unsafeFlags(["-enable-testing"], .when(configuration: .release))]
-/// Optimizing the tests themselves would take longer than it saves.
-let unoptimized: [SwiftSetting] = [.unsafeFlags(["-Onone"], .when(configuration: .release))]
+/// Optimizing the tests themselves would take longer than it saves. A separate process for a module's interface would
+/// expand the macros a second time.
+let unoptimized: [SwiftSetting] = [
+    .unsafeFlags(["-Onone", "-no-emit-module-separately-wmo"], .when(configuration: .release))
+]
+/// Lets the linker drop unused functions. By default it must keep all public ones, and with `testable` all internal ones.
+let strippable: [SwiftSetting] = [
+    .unsafeFlags(
+        ["-Xfrontend", "-internalize-at-link", "-Xfrontend", "-function-sections"], .when(configuration: .release))
+]
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
 let busy: Set = ["TestSupport", "ChunkCore", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
@@ -34,7 +42,7 @@ func path(_ name: String) -> String {
 func ours(_ name: String, _ dependencies: [Target.Dependency] = [], exclude: [String] = []) -> Target {
     .target(
         name: name, dependencies: dependencies, path: path(name), exclude: exclude,
-        swiftSettings: strict + testable
+        swiftSettings: strict + testable + strippable
             + (busy.contains(name) ? [.unsafeFlags(["-O"], .when(configuration: .debug))] : [])
             + (small.contains(name) ? [.unsafeFlags(["-Osize"], .when(configuration: .release))] : []))
 }
