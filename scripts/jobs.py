@@ -16,6 +16,32 @@ EXCLUSIVE = (
 )
 # These repeat one procedure for each hosted registry, or for each form of a layer.
 VARIANTS = "^EndToEndTests[.]EndToEnd/(HostedRegistries|LayerCosts)/"
+# These run in the long tier. Each comment names what checks the same behavior in `make test`.
+SLOW_END_TO_END = (
+    "ClusterScenarios/(partition|loss|massRestart|rottenParts)",  # chaos; restarted and lyingPeer
+    "ClusterScenarios/(refusals|restartWithoutValidCertificate)",  # PeerNetworkTests; peers
+    "ClusterScenarios/trickle",  # aPeerThatTrickledComesAfterTheRegistry…
+    "ClusterOfNodes/traces",  # anAnswerHasASpanOfItsOwnInTheAskersTrace…
+    "(ClusterIndexes|Containers/FullPulls)/together",  # first-round; kubernetes
+    "Containers/(containerdRestarts|ChunkdImages/otherRestarts)",  # restarts
+    "Containers/ChunkdImages/(withoutChunkd|aNodeComesBack)",  # agent-outages; powerCut
+    "Containers/FullPulls/slowly",  # SnapshotterTests
+    "Containers/IndexedImages/sharedLayers",  # layers
+    "DiskSpace/(slowDisk|early)",  # aSlowDiskKeepsThreeQuarters…; evictionBeginsFivePointsAbove…
+    "ImagePath/cacheFileSystem",  # PowerCutTests
+    "LearnedTraces/laterNode",  # LearnedTraceTests
+    "MetadataAmongPeers/manifestOnly",  # mostNodesGetMetadataFromPeers; fleet
+    "OCIImages/built",  # builtBeside
+    "RegistryTrouble/(deadNameServer|changingPasswords)",  # oneInTrouble; RegistryClientTests
+    "Releases/storedEarlier",  # stored
+)
+SLOW = f"^EndToEndTests[.]EndToEnd/({'|'.join(SLOW_END_TO_END)})[(]"
+# The same for directories of Tests/System. No name may be a prefix of another test's, which pytest would deselect too.
+SLOW_SCENARIOS = {
+    "docker": ["test_clients.py::test_as_without_chunkd"],  # test_daily_use
+    "fleet": ["test_deltas.py::test_deltas_in_a_rollout"],  # test_deltas
+    "models": ["test_commands.py::test_many_files"],  # aThousandFilesMountAndSurviveTheirWorker
+}
 # What `make test` repeats with another engine.
 ENGINE_SAMPLE = (
     "^KernelTests[.](WeekTests|ModelTests/(filesAre|anAttested|aCompleteModel))"
@@ -34,6 +60,14 @@ def swift(name: str, seconds: int, select: str, skip: str = "", shards: int = 1,
     return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs) for index in range(1, shards + 1)]
 
 
+def slow_scenarios(directory: str, option: str = "") -> str:
+    return " ".join(f"{option}Tests/System/{directory}/{test}" for test in SLOW_SCENARIOS[directory])
+
+
+def without_slow(directory: str) -> str:
+    return f"{PYTEST}/{directory} {slow_scenarios(directory, '--deselect=')}"
+
+
 def from_releases(name: str, command: str) -> list[Job]:
     """A job for the last release, and one for 0.2.0, which mounted whole images. The first run builds that release."""
     releases = {"": "41d11131", "-0.2.0": "45590e44"}
@@ -49,28 +83,29 @@ CHECK = [
 
 TEST = [
     Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
-    *swift("unit-agent", 290, "^AgentTests[.]"),
-    *swift("unit", 250, ".", skip=f"{SYSTEM}|^AgentTests[.]", shards=2),
-    *swift("end-to-end", 360, "^EndToEndTests[.]", skip=VARIANTS, shards=4, needs=FANOTIFY),
+    *swift("unit-agent", 500, "^AgentTests[.]"),
+    # Split by module, because Swift Testing is slow to match the thousand names of a shard.
+    *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|^AgentTests[.]"),
+    *swift("unit-2", 380, "^[^A-H]", skip=SYSTEM),
+    *swift("end-to-end", 360, "^EndToEndTests[.]", skip=f"{VARIANTS}|{SLOW}", shards=4, needs=FANOTIFY),
     *swift("kernel", 100, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
     *swift("engine-fuse", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine="fuse"),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
-    *(Job(f"models-{index}", 120, f"{PYTEST}/models --shard {index}/2", FANOTIFY) for index in (1, 2)),
+    *(Job(f"models-{index}", 200, f"{without_slow('models')} --shard {index}/2", FANOTIFY) for index in (1, 2)),
     Job("hub-histories", 60, f"{PYTEST}/hub_histories", FANOTIFY),
     Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
-    Job("chaos-loop", 70, "CHUNKD_ENGINE=loop Tests/Chaos/run --short", ROOT),
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
     Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py --rounds 2", ROOT),
-    Job("sources", 60, f"{PYTEST}/tenants/test_sources.py", ROOT),
+    Job("sources", 140, f"{PYTEST}/tenants/test_sources.py", ROOT),
     Job("agent-outages-2.1", 120, f"{PYTEST}/agent_outages", ROOT),
-    Job("layers", 90, f"{PYTEST}/layers", ROOT),
+    Job("layers", 200, f"{PYTEST}/layers", ROOT),
     Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT),
     Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
-    Job("fleet", 130, f"{PYTEST}/fleet", ROOT),
+    Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
@@ -78,9 +113,9 @@ TEST = [
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 200, f"Tests/Packaging/check-installer {PROGRAMS} 2.1", ROOT),
     Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
-    Job("docker", 80, f"{PYTEST}/docker", FANOTIFY),
+    Job("docker", 40, without_slow("docker"), FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
-    Job("chart", 90, "scripts/check-chart"),
+    Job("chart", 210, "scripts/check-chart"),
     Job("install", 15, "scripts/check-install"),
     Job("push", 30, "scripts/check-push", ROOT),
     Job("size", 5, f"scripts/check-size {PROGRAMS}"),
@@ -94,6 +129,9 @@ KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600}
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
     *swift("end-to-end-variants", 300, VARIANTS, needs=FANOTIFY),
+    *swift("slow-end-to-end", 300, SLOW, shards=3, needs=FANOTIFY),
+    *(Job(f"slow-{directory}", 60, f"scripts/pytest {slow_scenarios(directory)}", FANOTIFY) for directory in SLOW_SCENARIOS),
+    Job("slow-chaos-loop", 70, "CHUNKD_ENGINE=loop Tests/Chaos/run --short", ROOT),
     Job("mutants", 700, "scripts/mutants", FANOTIFY),
     Job("thread-sanitizer", 1500, "scripts/thread-sanitizer"),
     Job("kills", 1000, "Tests/Chaos/kills --seconds 840", ROOT),

@@ -31,7 +31,12 @@ extension EndToEnd {
             #expect(try script("scripts/surface", "--check") == "")
         }
 
-        @Test("what a release stored opens, byte for byte", arguments: releases)
+        @Test("what older releases stored opens too", arguments: Array(releases.dropLast()))
+        func storedEarlier(_ release: String) throws {
+            try stored(release)
+        }
+
+        @Test("what a release stored opens, byte for byte", arguments: Array(releases.suffix(1)))
         func stored(_ release: String) throws {
             let archive = "\(Self.root)/Tests/Releases/\(release)/stored.tar.xz"
             let said = try script("Tests/Releases/stored", "check", Programs.directory, archive)

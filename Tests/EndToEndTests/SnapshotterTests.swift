@@ -173,11 +173,20 @@ extension EndToEnd.Containers {
         /// The process that is ended and started again while a container runs.
         enum Restart: String, CaseIterable, Sendable {
             case containerd, chunkd, chunkdKilled, chunksnap, chunksnapKilled, chunkdAndContainerd
+
+            /// Together they kill each of the three programs.
+            static let sample: [Restart] = [.chunksnapKilled, .chunkdAndContainerd]
+            static let others: [Restart] = allCases.filter { !sample.contains($0) }
+        }
+
+        @Test("containers run on over the other kinds of restart", arguments: Restart.others)
+        func otherRestarts(of what: Restart) async throws {
+            try await restarts(of: what)
         }
 
         @Test(
             "containers run on over restarts, read what had not been fetched, and new ones start",
-            arguments: Restart.allCases)
+            arguments: Restart.sample)
         func restarts(of what: Restart) async throws {
             let node = try await Lazy(megabytes: 12)
             let (cluster, runtime) = (node.cluster, node.runtime)
