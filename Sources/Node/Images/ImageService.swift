@@ -17,8 +17,8 @@ package actor ImageActor {
     package static let shared: ImageActor = ImageActor()
 }
 
-/// The agent's services that the image types use.
-package struct ImageDependencies: Sendable {
+/// The agent's services that the image types use. A class, so that each of them copies one reference.
+package final class ImageDependencies: Sendable {
     package let registry: RegistryClient
     package let gate: GateClient
     package let fetchQueue: FetchEventQueue
@@ -66,7 +66,9 @@ package struct ImageDependencies: Sendable {
 }
 
 /// Creates the image types, each from those before it, and runs their periodic work.
-package struct ImageService: Sendable {
+///
+/// As a struct, it would add 160 kB of copying code to every struct that holds it.
+package final class ImageService: Sendable {
     package let dependencies: ImageDependencies
     package let table: ImageTable = ImageTable()
     package let locks: ImageLocks = ImageLocks()

@@ -28,7 +28,7 @@ extension ImageService {
         }
         if isKnown(digest) { return digest }
         let entries: [Digest]? = try? await withTimeout(ImageResolver.resolveTimeout) {
-            await pulls.documents.entries(ofIndex: digest, download: reference)
+            await self.pulls.documents.entries(ofIndex: digest, download: reference)
         }
         if let listed = entries?.first(where: isKnown) { return listed }
         let manifests: [Digest] = table.states.keys.sorted()
