@@ -194,7 +194,7 @@ let package = Package(
         ours(
             "PKI",
             [
-                "CTLS", "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
+                "CTLS", "ChunkCore", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
                 "LinuxSystem", "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
             ]),
         ours(

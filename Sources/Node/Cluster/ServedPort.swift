@@ -1,5 +1,4 @@
 import AgentTelemetry
-import Concurrency
 import Glibc
 import LinuxSystem
 import Logging

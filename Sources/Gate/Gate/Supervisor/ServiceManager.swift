@@ -24,10 +24,10 @@ struct ServiceManager {
     private var slotCount = 0
     /// Changes in the order in which they were made: a slot is emptied there before it is used again.
     private var waiting: [Change] = []
-    private var pause = leastPause
+    /// Attempts in a row that sent nothing.
+    private var failures: Int = 0
 
-    private static let leastPause = 10
-    private static let longestPause = 1000
+    private static let backoff = Backoff(first: .milliseconds(10), limit: .seconds(1))
     /// Limit of waiting changes. A manager that takes none for so long is gone.
     private static let maxWaiting = 4 * SupervisorProtocol.maxKept
     private static let tableName = "table"
@@ -110,8 +110,9 @@ struct ServiceManager {
             sent += 1
         }
         waiting.removeFirst(sent)
-        if waiting.isEmpty || sent > 0 { pause = Self.leastPause } else { pause = min(2 * pause, Self.longestPause) }
-        return waiting.isEmpty ? nil : pause
+        failures = waiting.isEmpty || sent > 0 ? 0 : failures + 1
+        if waiting.isEmpty { return nil }
+        return Int((Self.backoff.delay(afterFailures: failures + 1, random: 0) / .milliseconds(1)).rounded())
     }
 
     private mutating func notify(_ text: String, _ file: File?) -> Bool {

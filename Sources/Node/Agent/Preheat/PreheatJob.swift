@@ -1,5 +1,5 @@
+import LinuxSystem
 import ChunkCore
-import Concurrency
 import ControlAPI
 
 /// The state and the schedule of one image that is selected for this node. A value; times are on a monotonic clock.

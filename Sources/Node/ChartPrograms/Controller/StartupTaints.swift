@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 
 /// Decides when a node loses its startup taints. A value: it does no I/O, and time is an argument.
 ///

@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 import HTTPTransfer
 import Kubernetes
 import Settings

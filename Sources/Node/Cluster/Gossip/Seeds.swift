@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 import PeerNetwork
 
 /// A problem with a seed, which keeps this node from finding others through it.

@@ -1,5 +1,5 @@
+import LinuxSystem
 import ChunkCore
-import Concurrency
 
 /// The peers that are not asked for whole blobs and pieces. A value.
 ///

@@ -1,5 +1,5 @@
+import LinuxSystem
 import ChunkCore
-import Concurrency
 import FetchScheduling
 import HTTPTransfer
 import OCISpec

@@ -201,7 +201,11 @@ struct LazyIndexLoader: Sendable {
         guard isTrusted == true else { return !progress.joined.isEmpty && progress.missing.isEmpty }
         for layer in others where progress.shared[layer.diffID] == nil {
             guard let parts = layers[layer.diffID] else { continue }
-            guard let attestation = try? await read(layer.diffID, .attestation, parts.attestation) else { break }
+            let attestation: [UInt8]
+            do { attestation = try await read(layer.diffID, .attestation, parts.attestation) } catch {
+                if !(error is PeerLacksPart) { ToleratedErrors.note("cannot fetch an attestation", error) }
+                break
+            }
             progress.shared[layer.diffID] = IndexDocument.Layer(layer, parts, attestation: attestation)
         }
         progress.manifest = await loader.located(progress.manifest)

@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 
 /// When a client contacts the issuer. `jitter` is a random number in 0..<1.
 enum RenewalSchedule {

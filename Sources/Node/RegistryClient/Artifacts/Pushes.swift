@@ -1,5 +1,5 @@
+import LinuxSystem
 import ChunkCore
-import Concurrency
 import HTTPTransfer
 import Integrity
 import OCISpec

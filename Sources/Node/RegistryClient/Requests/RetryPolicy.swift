@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 
 /// The rules for sending a request again. Pure values: time, randomness and outcomes are arguments.
 package struct RetryPolicy: Sendable, Equatable {

@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 import Testing
 
 @Suite struct BackoffTests {
