@@ -1,3 +1,4 @@
+import TestSupport
 import Glibc
 import LinuxSystem
 import Testing
@@ -41,5 +42,19 @@ import Testing
 
     @Test func aMissingProgramIsAnError() {
         #expect(throws: SystemError(ENOENT, "posix_spawn", "/no/such")) { try runner.run(["/no/such"]) }
+    }
+
+    @Test func descendantsAreKilledToo() async throws {
+        let capture = try runner.run(["sh", "-c", "(sleep 100 & printf '%08d.' $!; wait) & wait"])
+        let process = try #require(Int(String(decoding: capture.output, as: UTF8.self)))
+        let hasEnded: Bool = await Wait.eventually(.seconds(30)) {
+            ((try? readProcFile("/proc/\(process)/cmdline")) ?? []).isEmpty
+        }
+        #expect(hasEnded)
+    }
+
+    @Test func aProgramStaysInTheGroupThatHasTheTerminal() throws {
+        let capture = try runner.run(["cut", "-d", " ", "-f", "5", "/proc/self/stat"])
+        #expect(capture.output == Array("\(getpgrp())\n".utf8))
     }
 }

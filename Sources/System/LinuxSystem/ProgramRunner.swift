@@ -75,7 +75,7 @@ package struct ProgramRunner: Sendable {
         for child: pid_t, _ output: File, _ errorOutput: File
     ) throws(SystemError) -> (status: Int32, isTimedOut: Bool) {
         func stop() -> Int32 {
-            kill(child, SIGKILL)
+            ProcessTree.kill(child)
             return Program.reap(child)
         }
         let start: Monotonic = .now
