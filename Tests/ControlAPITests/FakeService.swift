@@ -94,6 +94,9 @@ final class FakeService: ControlService {
         return UmountReply(manifestDigest: request.manifestDigest, released: true)
     }
 
+    func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply {
+        SnapshotterCountersReply()
+    }
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }

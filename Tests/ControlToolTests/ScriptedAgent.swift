@@ -106,6 +106,9 @@ final class ScriptedAgent: ControlService {
         return UmountReply(manifestDigest: request.manifestDigest, released: !isHeld)
     }
 
+    func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply {
+        SnapshotterCountersReply()
+    }
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }

@@ -50,7 +50,7 @@ extension GateProtocol.Counter {
         case .skeletonsUnsupported: "1 if this node cannot give containers the inode numbers that overlayfs would."
         case .skeletonErrors: "Failures to build the skeleton of a layer. Containers then see one device per layer."
         case .skeletonOmissions: "Files and directories that a skeleton could not hold. They have 64-bit inode numbers."
-        case .toleratedErrors: "Failed steps after which chunkgate's worker continued. Its log names them."
+        case .toleratedErrors: "Failed steps after which chunkgate continued. Its log names them."
         }
     }
 }

@@ -5,11 +5,13 @@ import Telemetry
 /// chunksnap's counters, as it last reported them. Thread-safe.
 package final class SnapshotMetrics: Sendable {
     private static let reasons: [String] = ["invalid", "not_found", "exists", "precondition", "unavailable"]
+    private static let services: [String] = ["watchdog", "csi"]
 
     private let errors: MetricFamily<Counter>
     private let skippedLayers: Counter
     private let undecided: Counter
     private let toleratedErrors: Counter
+    private let serviceErrors: MetricFamily<Counter>
     private let mislabelledCount: Gauge
     private let last: Mutex<SnapshotterCountersRequest?> = Mutex(nil)
 
@@ -28,6 +30,10 @@ package final class SnapshotMetrics: Sendable {
         toleratedErrors = registry.counter(
             "chunkd_snapshot_tolerated_errors_total",
             "Failed steps after which chunksnap continued. Its log names them.")
+        serviceErrors = registry.counters(
+            "chunkd_service_tolerated_errors_total",
+            "Failed steps after which the watchdog or the CSI driver continued. Its log names them.",
+            labels: [MetricLabel("service", values: Self.services)])
         mislabelledCount = registry.gauge(
             "chunkd_snapshot_mislabelled_images",
             "Images that an earlier version recorded under the names of other images' layers, up to 16.")
@@ -40,5 +46,9 @@ package final class SnapshotMetrics: Sendable {
         toleratedErrors.mirror(total: totals.toleratedErrors ?? 0)
         mislabelledCount.set(UInt64(totals.mislabelledImages?.count ?? 0))
         last.withLock { $0 = totals }
+    }
+
+    package func mirror(_ report: ToleratedErrorsRequest) {
+        if Self.services.contains(report.service) { serviceErrors[report.service].mirror(total: report.total) }
     }
 }

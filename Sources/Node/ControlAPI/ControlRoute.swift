@@ -41,6 +41,10 @@ package struct ControlRoute: Sendable {
             "For chunksnap: reports its counters, which chunkd exports."
         ) { try await $0.snapshotterCounters($1) },
         post(
+            "/v1/tolerated-errors", "tolerated_errors",
+            "For the watchdog and the CSI driver: reports their tolerated errors, which chunkd exports."
+        ) { try await $0.noteErrors($1) },
+        post(
             "/v1/pulled-images", "pulled_image",
             "For chunkd's own services: makes an image's repository a source of its incomplete layers."
         ) { try await $0.notePulled($1) },

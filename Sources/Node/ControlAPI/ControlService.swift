@@ -20,6 +20,7 @@ package protocol ControlService: Sendable {
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply
     /// Publishes chunksnap's counters as metrics.
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
+    func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply
     /// Learns of a pull that may have bypassed the mirror.
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply

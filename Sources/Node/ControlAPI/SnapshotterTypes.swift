@@ -23,7 +23,15 @@ package struct LedgerDamage: Codable, Equatable, Sendable {
     package var isComplete: Bool
 }
 
-/// Answer to `POST /v1/snapshotter-counters`.
+/// `POST /v1/tolerated-errors`: the count of a service that has no metrics port.
+package struct ToleratedErrorsRequest: Codable, Equatable, Sendable {
+    /// `watchdog` or `csi`. Others are ignored.
+    package var service: String
+    /// Failed steps after which it continued, since it started.
+    package var total: UInt64
+}
+
+/// Answer to `POST /v1/snapshotter-counters` and `POST /v1/tolerated-errors`.
 package struct SnapshotterCountersReply: Codable, Equatable, Sendable {
     package init() {}
 }

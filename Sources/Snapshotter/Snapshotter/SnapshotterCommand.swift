@@ -125,6 +125,7 @@ package struct SnapshotterCommand: ParsableCommand {
                 stateDirectory: stateDirectory, runDirectory: runDirectory, controlSocket: socket,
                 idMapsSkipSubmounts: idMapsSkipSubmounts, logger: logger)
         case .csi:
+            Task.detached { await ErrorReporter.csi.run(controlSocket: socket) }
             let mounts: VolumeMounts = VolumeMounts(stateDirectory: stateDirectory, kubeletDirectory: kubeletDir)
             let agent = VolumeAgent(path: socket, timeout: .seconds(progressSeconds))
             program = VolumeProgram(

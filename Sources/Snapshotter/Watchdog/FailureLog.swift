@@ -1,6 +1,7 @@
+import LinuxSystem
 import Logging
 
-/// Logs the failures of something that is tried again and again, once for each reason.
+/// Logs and counts the failures of something that is tried again and again, once for each reason.
 struct FailureLog {
     private let message: Logger.Message
     private let logger: Logger
@@ -11,7 +12,9 @@ struct FailureLog {
     mutating func succeeded() { reason = nil }
 
     mutating func failed(_ error: any Error) {
-        if reason != "\(error)" { logger.warning(message, metadata: ["error": "\(error)"]) }
+        guard reason != "\(error)" else { return }
+        logger.warning(message, metadata: ["error": "\(error)"])
+        ToleratedErrors.noteLogged()
         reason = "\(error)"
     }
 }

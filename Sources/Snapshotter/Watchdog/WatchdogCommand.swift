@@ -82,6 +82,7 @@ package struct WatchdogCommand: ParsableCommand {
             ContainerdClient(socket: containerd), report: PullReporter(controlSocket: control).send)
         let releasesPulls = mirror != nil && hostsDir != nil
         // No task ends by itself.
+        _ = Task.detached { await ErrorReporter.watchdog.run(controlSocket: control) }
         _ = Task.detached { try await agent.followAgent() }
         _ = Task.detached { try await agent.tendContainerd(releasesPulls: releasesPulls) }
         _ = Task.detached {

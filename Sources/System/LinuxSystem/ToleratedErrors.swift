@@ -21,9 +21,12 @@ package enum ToleratedErrors {
         if mayBeMissing, (error as? SystemError)?.errno == ENOENT { return }
         let current = handlers.withLock { $0 }
         if current?.isIgnored(error) == true { return }
-        total.wrappingAdd(1, ordering: .relaxed)
+        noteLogged()
         current?.log("\(message)", error)
     }
+
+    /// Counts an error that the caller logs.
+    package static func noteLogged() { total.wrappingAdd(1, ordering: .relaxed) }
 }
 
 /// Like `try?`, but the error is logged and counted.

@@ -18,6 +18,8 @@ struct GateSupervisor: ~Copyable {
     private var signalLeft: Int32?
     private let signals: Signals
     private var log: SupervisorLog
+    private let errors = SupervisorErrors(
+        file: tolerating("keeper: cannot publish its error count") { try File.memory(name: "chunkgate-errors") })
 
     init(
         stateDirectory: String, kept: KeptFiles, starter: WorkerStarter, denyAfterMilliseconds: Int,
@@ -78,6 +80,7 @@ struct GateSupervisor: ~Copyable {
             kept.tellManager(),
             worker?.lookMilliseconds ?? StartedWorker.lookEvery,
         ]
+        errors.publish(ToleratedErrors.count)
         do throws(SystemError) {
             let ready = try signals.wait(
                 alsoFor: worker?.socket?.file, milliseconds: times.compactMap { $0 }.min().map(Int32.init) ?? -1)
@@ -196,7 +199,7 @@ struct GateSupervisor: ~Copyable {
                 }
             case "D": kept.drop(name)
             case "G":
-                let found = kept[name]
+                let found = name == SupervisorErrors.name ? errors.file : kept[name]
                 reply(found == nil ? SupervisorProtocol.refused : "F" + name, found, on: socket)
                 return nil
             case "A":

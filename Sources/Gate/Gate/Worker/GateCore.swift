@@ -29,6 +29,7 @@ final class GateCore: Sendable {
     private let trimmer: CacheTrimmer
     private let kernel: KernelVerdict
     private let unsafeMounts: UnsafeMounts
+    private let supervisorErrors: SupervisorErrors
 
     /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
     /// with its next container, and can then use the chunks that are still here.
@@ -40,6 +41,7 @@ final class GateCore: Sendable {
         (options, log, counters, outbox) = (context.options, context.log, context.counters, context.outbox)
         self.engine = engine
         let supervisor: SupervisorClient = context.supervisor
+        supervisorErrors = SupervisorErrors(file: try supervisor.get(SupervisorErrors.name))
         // The core gets no listener. A listener that is replaced must not stay open, or chunkd would wait in its queue.
         let kept: [String: File] = context.kept.filter {
             !KeptName.ofStart.contains($0.key) && !KeptName.isTree($0.key)
@@ -127,7 +129,7 @@ final class GateCore: Sendable {
         out[.kernelDefect] = kernel.defect?.rawValue ?? 0
         out[.unsafeMounts] = UInt64(unsafeMounts.count())
         out[.indexerAuthorities] = UInt64(layers.authorityCount)
-        out[.toleratedErrors] = ToleratedErrors.count
+        out[.toleratedErrors] = ToleratedErrors.count + supervisorErrors.count
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)
         out[.residentBytes] = blobs.all.reduce(0) { $0 + $1.blob.residentBytes }
         return out

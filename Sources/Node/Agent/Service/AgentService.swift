@@ -88,6 +88,10 @@ package final class AgentService: ControlService {
         node.metrics.snapshots.mirror(request)
         return SnapshotterCountersReply()
     }
+    package func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply {
+        node.metrics.snapshots.mirror(request)
+        return SnapshotterCountersReply()
+    }
     package func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         guard let chain = Digest(request.chain) else {
             throw ControlError(.invalidRequest, "the chain is not a digest")

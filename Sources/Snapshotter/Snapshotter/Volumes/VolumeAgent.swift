@@ -89,7 +89,9 @@ struct VolumeAgent: Sendable {
 
     /// Lets chunkd unmount an image unless it has other users. If chunkd is down, eviction does that later.
     func release(_ image: Digest) async {
-        _ = try? await socket.post(Image(manifestDigest: image), to: "/v1/umounts", until: .now() + .seconds(30))
+        do {
+            _ = try await socket.post(Image(manifestDigest: image), to: "/v1/umounts", until: .now() + .seconds(30))
+        } catch { ToleratedErrors.note("cannot release a volume's image", error) }
     }
 
     private static func unfinished(_ download: Download?, _ source: VolumeSource) -> RPCError {

@@ -1,0 +1,18 @@
+import AgentTelemetry
+import Telemetry
+import Testing
+
+@testable import ControlAPI
+
+@Suite struct ServiceErrorsTests {
+    @Test func eachKnownServiceHasItsOwnCount() {
+        let metrics = AgentMetrics()
+        for service in ["csi", "watchdog", "stranger"] {
+            metrics.snapshots.mirror(ToleratedErrorsRequest(service: service, total: UInt64(service.count)))
+        }
+        let text: String = metrics.registry.exposition()
+        #expect(text.contains(#"chunkd_service_tolerated_errors_total{service="csi"} 3"#))
+        #expect(text.contains(#"chunkd_service_tolerated_errors_total{service="watchdog"} 8"#))
+        #expect(!text.contains("stranger"))
+    }
+}
