@@ -1,3 +1,5 @@
+import LinuxSystem
+import Glibc
 import ChunkCore
 import Concurrency
 import Integrity
@@ -49,5 +51,22 @@ import Testing
         #expect(FileAccess.samples(ofSize: 16_384) == [0..<16_384])
         #expect(FileAccess.samples(ofSize: 16_385).map(\.lowerBound) == [0, 4096, 8192, 12_288])
         #expect(FileAccess.samples(ofSize: 1_000_003).map(\.lowerBound) == [122_952, 372_952, 622_952, 872_952])
+    }
+
+    @Test func anUnreadableRecordIsNotOverwritten() async throws {
+        for kind in ["access", "parents"] {
+            try #require(symlink("none", "\(content.directory)/\(layer.hex).\(kind)") == 0)
+        }
+        await #expect(throws: SystemError.self) { try await ledger.record(mine, to: layer) }
+        #expect(await ledger.readableEntries(of: layer) == nil)
+        try content.addParent(layer, of: layer)
+        #expect(content.parents(of: layer).isEmpty)
+    }
+
+    @Test func aFailedReadNamesItsFile() throws {
+        let path: String = "\(content.directory)/\(layer.hex).access"
+        // An empty directory may have size 0, and would not be read.
+        for name in [path, path + "/entry"] { try Directory.create(name, mode: 0o700) }
+        #expect(throws: SystemError(EISDIR, "pread", path)) { try content.read(.access, layer, limit: 1 << 20) }
     }
 }

@@ -154,7 +154,7 @@ struct LayerKeys: Sendable {
     func complete(_ manifest: ResolvedManifest, unclaimed: Set<Digest>) async -> Bool {
         var lacking: [OCIImage.Layer] = []
         for layer in manifest.storedLayers {
-            let entries: [FileAccess] = await ledger.entries(of: layer.pair.id)
+            guard let entries: [FileAccess] = await ledger.readableEntries(of: layer.pair.id) else { continue }
             let own: [FileAccess] = entries.filter { $0.repository == manifest.request.reference.name }
             if entries.isEmpty
                 ? unclaimed.contains(layer.diffID) : !own.isEmpty && own.allSatisfy({ $0.secret == nil })

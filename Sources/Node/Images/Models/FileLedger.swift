@@ -1,3 +1,4 @@
+import Glibc
 import ChunkCore
 import Concurrency
 import LinuxSystem
@@ -29,7 +30,13 @@ final class FileLedger: Sendable {
 
     init(content: ContentStore, disk: WorkQueue) { (self.content, self.disk) = (content, disk) }
 
-    func entries(of layer: Digest) async -> [FileAccess] { await disk.run { self.read(layer) } }
+    /// An unreadable record grants nothing.
+    func entries(of layer: Digest) async -> [FileAccess] { await readableEntries(of: layer) ?? [] }
+
+    /// Nil if the record cannot be read.
+    func readableEntries(of layer: Digest) async -> [FileAccess]? {
+        await disk.run { tolerating("cannot read the rights to a file") { try self.read(layer) } }
+    }
 
     /// Whether a stored file may join a model with this right.
     func admits(_ access: FileAccess, to layer: Digest) async -> Bool {
@@ -39,7 +46,12 @@ final class FileLedger: Sendable {
     func record(_ access: FileAccess, to layer: Digest) async throws {
         try await disk.run { [self] in
             try writing.withLock { _ in
-                let known: [FileAccess] = read(layer)
+                var known: [FileAccess] = []
+                do throws(SystemError) { known = try read(layer) } catch {
+                    // A bad sector would otherwise fail every pull of the file.
+                    guard error.errno == EIO else { throw error }
+                    ToleratedErrors.note("a damaged record of rights is replaced", error)
+                }
                 guard !known.contains(access) else { return }
                 let lines: [String] = (known + [access]).suffix(Self.maxEntries).map {
                     "\($0.secret?.hex ?? Self.publicMark) \($0.repository)\n"
@@ -49,11 +61,8 @@ final class FileLedger: Sendable {
         }
     }
 
-    private func read(_ layer: Digest) -> [FileAccess] {
-        let bytes: [UInt8] =
-            tolerating("cannot read the rights to a file", mayBeMissing: true) {
-                try content.file(.access, layer).contents(limit: Self.maxBytes)
-            } ?? []
+    private func read(_ layer: Digest) throws(SystemError) -> [FileAccess] {
+        let bytes: [UInt8] = try content.read(.access, layer, limit: Self.maxBytes) ?? []
         // A torn last line could name another repository.
         return bytes.split(separator: UInt8(ascii: "\n"), omittingEmptySubsequences: false).dropLast().compactMap {
             let fields: [Substring] = String(decoding: $0, as: UTF8.self).split(separator: " ")

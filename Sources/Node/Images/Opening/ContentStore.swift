@@ -56,9 +56,11 @@ package struct ContentStore: Sendable {
     }
 
     /// Nil only when the file is missing or too long.
-    private func read(_ kind: Kind, _ digest: Digest, limit: Int) throws(SystemError) -> [UInt8]? {
+    func read(_ kind: Kind, _ digest: Digest, limit: Int) throws(SystemError) -> [UInt8]? {
         do throws(SystemError) { return try file(kind, digest).contents(limit: limit) } catch {
-            guard error.errno == ENOENT || error.errno == EFBIG else { throw error }
+            guard error.errno == ENOENT || error.errno == EFBIG else {
+                throw SystemError(error.errno, error.call, path(kind, digest))
+            }
             return nil
         }
     }
@@ -197,13 +199,19 @@ package struct ContentStore: Sendable {
 
     /// The image indexes through which an image was resolved. Users know an image of several platforms by these.
     package func parents(of manifest: Digest) -> [Digest] {
-        let bytes: [UInt8] = contents(.parents, manifest, limit: 4096) ?? []
-        return bytes.split(separator: UInt8(ascii: "\n")).compactMap { Digest(String(decoding: $0, as: UTF8.self)) }
+        readParents(of: manifest) ?? []
+    }
+
+    /// Nil when the file is unreadable.
+    private func readParents(of manifest: Digest) -> [Digest]? {
+        let bytes: [UInt8]? = tolerating("cannot read a metadata file") {
+            try read(.parents, manifest, limit: 4096) ?? []
+        }
+        return bytes?.split(separator: UInt8(ascii: "\n")).compactMap { Digest(String(decoding: $0, as: UTF8.self)) }
     }
 
     package func addParent(_ index: Digest, of manifest: Digest) throws(SystemError) {
-        let known: [Digest] = parents(of: manifest)
-        if known.contains(index) { return }
+        guard let known: [Digest] = readParents(of: manifest), !known.contains(index) else { return }
         try write(.parents, manifest, (known + [index]).suffix(Self.maxParents).flatMap { Array("\($0)\n".utf8) })
     }
 
