@@ -119,4 +119,37 @@ import Testing
         ledger.hydration = 100
         #expect(ledger.shortfall(forPreheating: 175, others: 100, free: 500, total: 1000) == 142)
     }
+
+    @Test(arguments: [15, 14, 8]) func repeatedFalsePullsDoNotKeepOptionalDataOut(seconds: Int) {
+        var ledger = SpaceLedger(minFreePercent: 20)
+        var refusals: Int = 0
+        for second in 0..<1200 {
+            ledger.advance(to: .seconds(second))
+            if second >= 600, shortfall(ledger, .init(copy: 300)) > 0 { refusals += 1 }
+            if second % 15 == 0 { ledger.claims = declaring(800).claims }
+            if second % 15 == seconds { ledger.claims = [:] }
+        }
+        #expect(refusals <= 600 / 5)
+        ledger.advance(to: .seconds(1800))
+        ledger.claims = declaring(800).claims
+        #expect(shortfall(ledger, .init(copy: 300)) == 800)
+    }
+
+    @Test func progressCountsWithoutGraceAndSpendsNone() {
+        var ledger: SpaceLedger = declaring(800)
+        ledger.grace = .zero
+        ledger.claims[1]?.update { $0.left = 0.75 }
+        #expect(shortfall(ledger, .init(copy: 300)) == 600)
+        ledger.advance(to: .seconds(4))
+        #expect(ledger.grace == .seconds(1))
+    }
+
+    @Test func aRevocableCopyStopsAtMinFreeButNotForEstimates() throws {
+        let budget = SpaceBudget(directory: ".")
+        let reservation: SpaceBudget.Reservation = try budget.reserve(100, isRevocable: true)
+        _ = budget.begin([first: try FileSystemSpace(at: ".").total - 1])
+        try reservation.checkRoom(for: 100)
+        budget.setMinFree(percent: 100)
+        #expect(throws: SystemError.self) { try reservation.checkRoom(for: 100) }
+    }
 }

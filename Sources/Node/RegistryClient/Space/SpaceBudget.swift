@@ -9,8 +9,10 @@ package final class SpaceBudget: Sendable {
     package final class Reservation: Sendable {
         private let budget: SpaceBudget
         private let id: UInt64
+        private let isRevocable: Bool
 
-        fileprivate init(_ budget: SpaceBudget) {
+        fileprivate init(_ budget: SpaceBudget, isRevocable: Bool) {
+            self.isRevocable = isRevocable
             self.budget = budget
             id = budget.begin([:])
         }
@@ -25,11 +27,21 @@ package final class SpaceBudget: Sendable {
                 let lacking: UInt64 = (isRequired ? ledger.forRequired : ledger)
                     .shortfall(for: more, chunks: chunks, free: space.free, total: space.total)
                 guard lacking == 0 else { return false }
-                if !isRequired { ledger.claims[id]?.credit = nil }
+                if !isRequired, !isRevocable { ledger.claims[id]?.credit = nil }
                 ledger.claims[id]?.update { $0.copy += more.copy }
                 return true
             }
             guard fits else { throw SystemError(ENOSPC, "reserve space", budget.directory) }
+        }
+
+        /// Throws ENOSPC if the copy is revocable, and its next bytes no longer fit. It blocks.
+        package func checkRoom(for bytes: UInt64) throws(SystemError) {
+            guard isRevocable else { return }
+            let space = try FileSystemSpace(at: budget.directory)
+            let lacking: UInt64 = budget.withLedger {
+                $0.forRevocable.shortfall(for: SpaceLedger.Claim(copy: bytes), free: space.free, total: space.total)
+            }
+            guard lacking == 0 else { throw SystemError(ENOSPC, "keep quota.minFree", budget.directory) }
         }
 
         /// Returns bytes that have been written, or never will be. By default, that is all of them.
@@ -75,10 +87,11 @@ package final class SpaceBudget: Sendable {
     /// - Parameters:
     ///   - chunks: the bytes that will be stored from the copy, which must fit too.
     ///   - isRequired: a read would fail without the copy, so it may take the disk below `quota.minFree`.
+    ///   - isRevocable: it holds space only as far as its progress supports, and calls `checkRoom` before each write.
     package func reserve(
-        _ bytes: UInt64, chunks: UInt64 = 0, isRequired: Bool = false
+        _ bytes: UInt64, chunks: UInt64 = 0, isRequired: Bool = false, isRevocable: Bool = false
     ) throws(SystemError) -> Reservation {
-        let reservation = Reservation(self)
+        let reservation = Reservation(self, isRevocable: isRevocable)
         try reservation.grow(to: bytes, chunks: chunks, isRequired: isRequired)
         return reservation
     }

@@ -7,19 +7,25 @@ struct SpaceCredit: Sendable {
     /// 120 × 15 s = 30 minutes.
     private static let periodsAhead: Double = 120
 
-    private var current: Double = 0
-    private var previous: Double = 0
+    /// Bytes in the current period and in the previous one.
+    private var declared: SIMD2<Double> = .zero
+    private var earned: SIMD2<Double> = .zero
 
     /// Takes a change in the bytes that are still to be written: progress, or a newly declared size.
     mutating func note(from old: UInt64, to new: UInt64) {
-        current += new < old ? Double(old - new) * Self.periodsAhead : Double(new - old)
+        if new < old { earned.x += Double(old - new) * Self.periodsAhead } else { declared.x += Double(new - old) }
     }
 
     mutating func endPeriod() {
-        previous = current
-        current = 0
+        declared = [0, declared.x]
+        earned = [0, earned.x]
     }
 
+    mutating func dropDeclared() { declared = .zero }
+
+    /// Whether some of these bytes count only because they were declared.
+    func isUnproven(_ unwritten: UInt64) -> Bool { declared.sum() > 0 && earned.sum() < Double(unwritten) }
+
     /// The trusted part of these bytes, from 0 to 1.
-    func share(of unwritten: UInt64) -> Double { min(1, (current + previous) / Double(max(unwritten, 1))) }
+    func share(of unwritten: UInt64) -> Double { min(1, (declared + earned).sum() / Double(max(unwritten, 1))) }
 }

@@ -9,7 +9,7 @@ package struct SpaceLedger: Sendable {
         var left: Double = 1
         /// The bytes of a copy, which no other claim shares.
         var copy: UInt64 = 0
-        /// Nil for optional data that was admitted: nothing checks it again, so it keeps all its space.
+        /// Nil for optional data that nothing checks after its admission, so that it keeps all its space.
         var credit: SpaceCredit?
         var isPreheat: Bool = false
 
@@ -27,14 +27,19 @@ package struct SpaceLedger: Sendable {
 
     /// Limit of a size that is believed. Sizes come from registries, and their sums must not overflow.
     package static let maxSize: UInt64 = 1 << 44
+    private static let maxGrace: Duration = .seconds(120)
+    /// `grace` returns this much slower than it is spent, so false sizes count for at most a fifth of the time.
+    private static let graceRecovery: Int = 4
 
     var minFreePercent: Int = 0
     /// The bytes that hydration has yet to write.
     var hydration: UInt64 = 0
     var claims: [UInt64: Claim] = [:]
     var hydrationCredit: SpaceCredit?
-    /// The number of the current `SpaceCredit.period`.
-    var period: Int = 0
+    var time: Duration = .zero
+    /// How much longer sizes that no progress supports may keep optional data out. All claims share it, since each new
+    /// pull has new credit.
+    var grace: Duration = maxGrace
 
     var trustedHydration: UInt64 { Self.part(hydrationCredit?.share(of: hydration) ?? 1, of: hydration) }
 
@@ -45,13 +50,18 @@ package struct SpaceLedger: Sendable {
 
     /// Lets credit expire.
     mutating func advance(to now: Duration) {
-        let current = Int(now / SpaceCredit.period)
-        precondition(current >= period, "time runs backward")
-        for _ in 0..<min(current - period, 2) {
+        precondition(now >= time, "time runs backward")
+        let isUnproven: Bool =
+            hydrationCredit?.isUnproven(hydration) == true
+            || claims.values.contains { $0.credit?.isUnproven($0.unwritten) == true }
+        let spent: Duration = isUnproven ? min(now - time, SpaceCredit.period * 2) : .zero
+        let regained: Duration = (now - time - spent) / Self.graceRecovery
+        grace = min(Self.maxGrace, max(.zero, grace - spent) + regained)
+        for _ in 0..<min(Int(now / SpaceCredit.period) - Int(time / SpaceCredit.period), 2) {
             hydrationCredit?.endPeriod()
             for id in claims.keys { claims[id]?.credit?.endPeriod() }
         }
-        period = current
+        time = now
     }
 
     /// The bytes that stay free whatever `quota.minFree` is: twice what chunkgate leaves to other programs, so that
@@ -67,6 +77,7 @@ package struct SpaceLedger: Sendable {
     /// The bytes to free before an optional claim leaves `quota.minFree`, after all that is promised.
     /// - Parameter chunks: the bytes that will be stored from a copy, which hydration may have counted already.
     func shortfall(for claim: Claim, chunks: UInt64 = 0, free: UInt64, total: UInt64) -> UInt64 {
+        guard grace > .zero else { return proven.shortfall(for: claim, chunks: chunks, free: free, total: total) }
         let running: [Digest: Layer] = layers
         var added: UInt64 = min(claim.copy, Self.maxSize)
         for (layer, size) in claim.layers {
@@ -92,6 +103,20 @@ package struct SpaceLedger: Sendable {
 
     /// The ledger for a copy without which a read would fail. It yields neither to `quota.minFree` nor to estimates.
     var forRequired: SpaceLedger { SpaceLedger(claims: [0: Claim(copy: copies)]) }
+
+    /// The ledger for the next write of a revocable copy. It yields to `quota.minFree`, but not to estimates.
+    var forRevocable: SpaceLedger {
+        SpaceLedger(minFreePercent: minFreePercent, claims: claims.filter { $0.value.credit == nil })
+    }
+
+    /// This ledger without the sizes that no progress supports.
+    private var proven: SpaceLedger {
+        var ledger: SpaceLedger = self
+        ledger.grace = Self.maxGrace
+        ledger.hydrationCredit?.dropDeclared()
+        for id in claims.keys { ledger.claims[id]?.credit?.dropDeclared() }
+        return ledger
+    }
 
     private var copies: UInt64 { claims.values.reduce(0) { $0 + min($1.copy, Self.maxSize) } }
 
