@@ -43,7 +43,7 @@ import Testing
         }
     }
 
-    @Test func aPodJoinsAndRaisesAProofWithoutASlot() async throws {
+    @Test func aPodJoinsAndRaisesAProofInOneSlot() async throws {
         try await withLayer(of: 1000) { rig, image, layer in
             let engine: DownloadEngine = rig.puller.engine
             let pod: PieceSource = rig.source(image.repository)
@@ -53,10 +53,10 @@ import Testing
                 origin: pod.origin, fetcher: PieceFetcher(rig.registry, meter: limit.meter), peers: nil, engine: engine,
                 priority: .prefetch, stalls: pod.stalls, work: pod.work)
             async let first: Void = rig.puller.prove(layer, from: prefetch, limit: 1000)
-            #expect(await Wait.eventually(.seconds(30)) { !engine.proofs.running.isEmpty })
+            #expect(await Wait.eventually(.seconds(30)) { !engine.queue.running.isEmpty })
             async let second: Void = rig.puller.prove(layer, from: pod, limit: 1000)
             #expect(await Wait.eventually(.seconds(30)) { !prefetch.isBackground(layer.diffID) })
-            #expect(engine.queue.running.isEmpty)
+            #expect(engine.queue.running.map(\.verifiedLayer) == [layer.diffID])
             limit.isOpen.store(true, ordering: .sequentiallyConsistent)
             _ = try await (first, second)
             let admitted: UInt64 = limit.admitted.load(ordering: .sequentiallyConsistent)
@@ -76,6 +76,28 @@ import Testing
             try await fillSlots(8)
             #expect(pod.engine.queue.running.isEmpty)
             #expect(rig.bytes(from: "registry/\(pod.origin.registry)") == 8000)
+        }
+    }
+
+    @Test func aQueuedProofStartsWhenAPodWaitsForItsImage() async throws {
+        try await withLayer(of: 1000) { rig, image, layer in
+            let pod: PieceSource = rig.source(image.repository)
+            let prefetch = PieceSource(
+                origin: pod.origin, fetcher: pod.fetcher, peers: nil, engine: pod.engine, priority: .prefetch,
+                stalls: pod.stalls, work: pod.work)
+            func fillSlots(_ number: UInt8) async throws {
+                let other = prefetch.download(SHA256.hash([number]), blob: SHA256.hash([number]), isFile: false)
+                if pod.engine.hasSlot(for: other) {
+                    return try await pod.engine.writing(other) { try await fillSlots(number + 1) }
+                }
+                async let proof: Void = rig.puller.prove(layer, from: prefetch, limit: 1000)
+                #expect(await Wait.eventually(.seconds(30)) { pod.engine.queue.waiting.count == 1 })
+                let endWait = pod.engine.raise([layer.diffID], to: .demand)
+                try await proof
+                endWait()
+            }
+            try await fillSlots(0)
+            #expect(rig.puller.layers.isObtained(layer.pair))
         }
     }
 }

@@ -31,6 +31,12 @@ final class DownloadEngine: Sendable {
         try await body()
     }
 
+    /// Raises the downloads of these layers until the result is called.
+    func raise(_ layers: [Digest], to priority: DownloadPriority) -> @Sendable () -> Void {
+        update { $0.join(layers, at: priority) }
+        return { self.update { $0.leave(layers, at: priority) } }
+    }
+
     /// Whether the download would start at once.
     func hasSlot(for download: DownloadQueue.Download) -> Bool {
         var trial: DownloadQueue = queue

@@ -14,6 +14,8 @@ package struct DownloadQueue: Sendable {
         package let isFile: Bool
         /// That of the pull that began it.
         package let priority: DownloadPriority
+        /// For a proof, which writes nothing and has a name of its own: the layer whose waiters raise it.
+        package var verifiedLayer: Digest?
 
         package init(
             layer: Digest, blob: Digest, registry: String, repository: String, isFile: Bool, priority: DownloadPriority
@@ -128,7 +130,7 @@ package struct DownloadQueue: Sendable {
     // MARK: - Slots
 
     private func priority(of download: Download) -> DownloadPriority {
-        priority(of: download.layer, atLeast: download.priority)
+        priority(of: download.verifiedLayer ?? download.layer, atLeast: download.priority)
     }
 
     private mutating func dispatch() {

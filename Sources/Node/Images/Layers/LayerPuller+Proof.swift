@@ -19,6 +19,12 @@ extension LayerPuller {
         var size: UInt64 = 0
     }
 
+    private struct NoSlot: Error, CustomStringConvertible {
+        let description: String = "the proof of a layer is waiting for other downloads"
+    }
+
+    /// Proofs and layers share the queue's names, and a config can list any diff ID that it can predict.
+    private static let proofSalt: Digest = randomName()
     private static let proofPiecesAtOnce: Int = 4
 
     /// Continues a download as a proof, if the gate has obtained the layer from another image meanwhile. It runs outside
@@ -29,35 +35,51 @@ extension LayerPuller {
         else { return }
         do { try await prove(layer, from: source, spool: spool, limit: limit) } catch {
             try Task.checkCancellation()
+            if error is NoSlot { throw error }
             ToleratedErrors.note("cannot verify a layer with the pieces of its download", error)
         }
     }
 
     /// Compares all of a blob with its diff ID, and notes the pair as obtained.
-    ///
-    /// It takes no slot. The caller may hold its image's lock, so a pod would wait for whatever delays a prefetch's proof.
     /// - Parameter limit: the archive has no more bytes than this.
     func prove(_ layer: OCIImage.Layer, from source: PieceSource, spool: LayerSpool? = nil, limit: UInt64) async throws
     {
         try await engine.pulling([layer.diffID], at: source.priority) {
             // Another repository may be slow on purpose.
-            let (flight, isNew) = engine.proofs.begin("\(source.origin.name) \(layer.pair.id)") {
-                try await verify(layer, source, spool, limit: limit)
-            }
-            if isNew {
-                defer { flight.cancel() }
-                return try await flight.wait()
-            }
-            let silence: SilenceWatch? = source.fetcher.silence
-            do {
-                while try await flight.wait(atMost: silence?.limit) == nil {
-                    if silence?.endsRequests == true, silence?.isSilent(source.origin.name) == true { break }
+            var name: Digest = SHA256.hash(Array("\(Self.proofSalt) \(source.origin.name) \(layer.pair.id)".utf8))
+            while !layers.isObtained(layer.pair) {
+                var entry: DownloadQueue.Download = source.download(name, blob: layer.descriptor.digest, isFile: false)
+                entry.verifiedLayer = layer.diffID
+                let (flight, isNew) = engine.proofs.begin(name.hex) { [entry] in
+                    try await engine.writing(entry) { try await verify(layer, source, spool, limit: limit) }
                 }
-            } catch {
-                // The other pull reports its error, which may be due to its credentials.
-                try Task.checkCancellation()
+                defer { if isNew { flight.cancel() } }
+                do { try await wait(forProof: flight, name, source, isOwn: isNew) } catch {
+                    if isNew || error is NoSlot { throw error }
+                    // The other pull reports its error, which may be due to its credentials.
+                    try Task.checkCancellation()
+                }
+                if isNew { return }
+                name = Self.randomName()
             }
-            try await verify(layer, source, spool, limit: limit)
+        }
+    }
+
+    private static func randomName() -> Digest { SHA256.hash((0..<16).map { _ in UInt8.random(in: 0...255) }) }
+
+    /// As with a download, a pull for containers does not wait long for a slot, or for another pull that gets nothing.
+    private func wait(
+        forProof flight: SingleFlight<String, Void>.Flight, _ name: Digest, _ source: PieceSource, isOwn: Bool
+    ) async throws {
+        guard let silence = source.fetcher.silence, silence.endsRequests else { return try await flight.wait() }
+        var waitsLeft: Int = 2
+        while try await flight.wait(atMost: silence.limit) == nil {
+            if engine.queue.writer(of: name) == nil {
+                waitsLeft -= 1
+                if waitsLeft == 0 { throw NoSlot() }
+            } else if !isOwn, silence.isSilent(source.origin.name) {
+                return
+            }
         }
     }
 

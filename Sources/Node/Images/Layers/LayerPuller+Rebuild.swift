@@ -89,9 +89,9 @@ extension LayerPuller {
         noteWritten(layer)
         metrics.rebuiltLayers.increment()
         // Without checkpoints, chunks that are removed later are only reached from the layer's beginning.
-        if let part = copy.document.checkpoints, let checkpoints = try? await copy.read(.checkpoints, part) {
-            await tolerating("cannot store gzip checkpoints") {
-                try await layers.add(checkpoints: checkpoints, of: layer.pair)
+        if let part = copy.document.checkpoints {
+            do { try await layers.add(checkpoints: copy.read(.checkpoints, part), of: layer.pair) } catch {
+                if !(error is PeerLacksPart) { ToleratedErrors.note("cannot copy gzip checkpoints", error) }
             }
         }
         return true

@@ -41,7 +41,7 @@ package struct ImageOpener {
         return try await space.keepingLayers(of: manifest) {
             // A model can take an hour, and a request that waited for its lock would show no progress.
             let manifest: ResolvedManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
-            return try await locks.exclusively(manifest.digest) {
+            return try await exclusively(manifest) {
                 do { return try await pullAndOpen(manifest, admission, name: name, mount: mount, progress) } catch
                     where Self.hasLostLayer(manifest, error)
                 {
@@ -52,11 +52,23 @@ package struct ImageOpener {
         }
     }
 
+    /// Takes the image's lock. Its holder may be queued as background work, so the wait raises the image's layers.
+    private func exclusively<Value: Sendable>(_ manifest: ResolvedManifest, _ body: () async throws -> Value)
+        async throws -> Value
+    {
+        let layers: [Digest] = locks.isBusy(manifest.digest) ? manifest.allLayers.map(\.diffID) : []
+        let endWait = kinds.puller.puller.engine.raise(layers, to: manifest.request.priority)
+        return try await locks.exclusively(manifest.digest) {
+            endWait()
+            return try await body()
+        }
+    }
+
     /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
     func mount(pulled manifest: ResolvedManifest, name: String) async throws {
         let admission: ImageAccess.Admission = try await access.admit(pulled: manifest)
         do {
-            _ = try await locks.exclusively(manifest.digest) {
+            _ = try await exclusively(manifest) {
                 try await openNow(access.authorize(recorder.withOrigins(manifest), admission), name: name, mount: true)
             }
         } catch  where Self.hasLostLayer(manifest, error) {
@@ -68,7 +80,7 @@ package struct ImageOpener {
     /// that they need now. Returns the manifest with these.
     @discardableResult
     package func reopen(_ stored: ResolvedManifest) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
-        let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
+        let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await exclusively(stored) {
             guard let opened = try await dependencies.gate.find(stored.digest) else {
                 if table.states[stored.digest]?.info.isPartial == false { return nil }
                 throw AgentError(.notFound, "image \(stored.digest) was removed")

@@ -98,7 +98,7 @@ package final class LayerExchange: Sendable {
         let size: UInt64 = Self.sizes(unit).reduce(0, +)
         if pulls.withLock({ $0.values.reduce(size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
         let (reservation, file): (SpaceBudget.Reservation, File) = try await work.run { [budget] in
-            (try budget.reserve(size), try File.scratch(in: budget.directory))
+            (try budget.reserve(size, isRevocable: true), try File.scratch(in: budget.directory))
         }
         guard let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else { return nil }
         let parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer)

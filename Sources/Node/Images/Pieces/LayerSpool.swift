@@ -111,7 +111,8 @@ final class LayerSpool: PieceStore, PartProvider {
     func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
         guard !isLost, let piece = pieces.number(number, of: blob).map({ pieces.all[$0] }) else { return nil }
         do {
-            try await source.work.run { [file] in
+            try await source.work.run { [file, reservation] in
+                try reservation.checkRoom(for: UInt64(piece.range.count))
                 try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
             }
             reservation.release(UInt64(piece.range.count))
