@@ -141,6 +141,7 @@ def check_sick_nodes(server: str) -> None:
         (rule,) = pod["affinity"]["podAntiAffinity"]["preferredDuringSchedulingIgnoredDuringExecution"]
         expect(rule["podAffinityTerm"]["labelSelector"]["matchLabels"] == job["template"]["metadata"]["labels"], f"{name} is not spread")
         expect(not {"completions", "successPolicy"} & older["Job", name]["spec"].keys(), f"on Kubernetes 1.30, {name} waits for two pods")
+        expect(older["Job", name]["spec"]["parallelism"] == 2, f"on Kubernetes 1.30, {name} depends on one pod")
 
 
 def check_system_images() -> None:

@@ -126,8 +126,19 @@ import Testing
         cluster.set("\(FakeCluster.pods)/twin", #"{"metadata":{"name":"twin"},"status":{"phase":"Pending"}}"#)
         try await hook(["JOB": "chunkd-unblock"]).run(["unblock"])
         #expect(cluster.writes.isEmpty)
-        try await hook(["JOB": "chunkd-unblock", "JOB_COMPLETION_INDEX": "0"]).run(["unblock"])
+        try await hook(["JOB": "chunkd-unblock", "POD": "own", "JOB_COMPLETION_INDEX": "0"]).run(["unblock"])
         #expect(cluster.writes.elementsEqual(["pods/twin"]) { $0.contains($1) }, "\(cluster.writes)")
+    }
+
+    @Test func aJobWithoutASuccessPolicyDoesNotReplaceTheTwin() async throws {
+        addAgents()
+        let unblocker = try hook(["JOB": "chunkd-unblock", "POD": "own"])
+        try await unblocker.run(["unblock"])
+        #expect(cluster.writes.isEmpty)
+        cluster.set("\(FakeCluster.pods)/twin", #"{"metadata":{"name":"twin"},"status":{"phase":"Pending"}}"#)
+        try await unblocker.run(["unblock"])
+        let wanted = [#"jobs/chunkd-unblock {"spec":{"parallelism":1}}"#, "pods/twin"]
+        #expect(cluster.writes.elementsEqual(wanted) { $0.contains($1) }, "\(cluster.writes)")
     }
 
     @Test func anUninstallWaitsForTheNodesAndSaysWhatToDoAboutTheTaint() async throws {

@@ -48,6 +48,7 @@ affinity:
 {{- $global := printf "%s-%s" $job $root.Release.Namespace }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" $root "role" $action) }}
 {{- $isUpgrade := ne $action "leave" }}
+{{- $hasSuccessPolicy := semverCompare ">=1.31.0-0" $root.Capabilities.KubeVersion.Version }}
 {{- $placement := ternary (include "chunkd.hookPlacement" (dict "root" $root "labels" $labels) | fromYaml) dict $isUpgrade }}
 {{- $agents := list $name }}
 {{- $pulls := list (print $name "-pull") }}
@@ -68,6 +69,9 @@ metadata: {{- $metadata | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $agents }}], verbs: [get, patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list{{ if $isUpgrade }}, delete{{ end }}]}
+  {{- if and $isUpgrade (not $hasSuccessPolicy) }}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $job }}], verbs: [patch]}
+  {{- end }}
   {{- if eq $action "pulled" }}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $pulls }}], verbs: [get]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-leave], verbs: [delete]}
@@ -103,13 +107,15 @@ metadata: {{- include "chunkd.hook" (dict "root" $root "name" $job "events" $eve
     # Its log names the nodes that were skipped, and says what is left to do.
     helm.sh/hook-output-log-policy: {{ if ne $action "unblock" }}hook-succeeded,{{ end }}hook-failed
 spec:
-  {{- if and $isUpgrade (semverCompare ">=1.31.0-0" $root.Capabilities.KubeVersion.Version) }}
+  {{- if $isUpgrade }}
   # A node can be Ready and start nothing. So two pods do the same work, and the first to finish completes the Job.
+  parallelism: 2
+  {{- if $hasSuccessPolicy }}
   completionMode: Indexed
   completions: 2
-  parallelism: 2
   successPolicy:
     rules: [{succeededCount: 1}]
+  {{- end }}
   backoffLimit: 6
   {{- else }}
   backoffLimit: 3
@@ -131,7 +137,10 @@ spec:
           {{- include "chunkd.imageFields" $root | nindent 10 }}
           env:
             - {name: NAMESPACE, value: {{ $root.Release.Namespace | quote }}}
+            {{- if $isUpgrade }}
             - {name: JOB, value: {{ $job }}}
+            - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            {{- end }}
             - {name: DAEMONSET, value: {{ ternary $pulls $agents (eq $action "pulled") | join " " }}}
             {{- if eq $action "pulled" }}
             - {name: AGENTS, value: {{ join " " $agents }}}

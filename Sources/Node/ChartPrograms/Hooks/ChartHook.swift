@@ -43,24 +43,33 @@ struct ChartHook: Sendable {
         say("done")
     }
 
-    /// An indexed JOB needs only one pod to succeed, but then waits for the other to stop, which a sick node never reports.
+    /// JOB needs only one pod to succeed, but then waits for the other to stop, which a sick node never reports.
     private func deleteStuckTwin() async {
-        guard let job = pod["JOB"], let index = pod["JOB_COMPLETION_INDEX"] else { return }
+        guard let job = pod["JOB"], let name = pod["POD"] else { return }
         for _ in 0..<Self.maxAttempts {
             var pending: [Metadata] = []
             _ = try? await client.list(Pod.self, at: podsPath, selector: "batch.kubernetes.io/job-name=\(job)") {
                 if $0.status?.phase == "Pending" { pending.append($0.metadata) }
             }
             // A pod's status lags. Without this wait, two healthy pods could delete each other.
-            if pending.contains(where: { $0.labels?["batch.kubernetes.io/job-completion-index"] == index }) {
+            if pending.contains(where: { $0.name == name }) {
                 try? await Task.sleep(for: .seconds(1))
                 continue
             }
+            if !pending.isEmpty, pod["JOB_COMPLETION_INDEX"] == nil { await reduceToOnePod(job) }
             for twin in pending {
                 await delete("\(podsPath)/\(KubernetesClient.escaped(twin.name))", options: "gracePeriodSeconds=0")
             }
             return
         }
+    }
+
+    /// Before Kubernetes 1.31, a Job has no success policy, and would wait for the replacement of a deleted pod too.
+    private func reduceToOnePod(_ job: String) async {
+        let request = KubernetesClient.Request(
+            .patch, "\(jobsPath)/\(KubernetesClient.escaped(job))", body: Array(#"{"spec":{"parallelism":1}}"#.utf8),
+            contentType: "application/merge-patch+json")
+        do { _ = try await retrying { try await client.send(request) } } catch { say("\(error)") }
     }
 
     /// The chart's schema cannot check everything that chunkd does.
