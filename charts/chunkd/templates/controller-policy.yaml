@@ -20,6 +20,10 @@ spec:
     - {name: keys, expression: {{ include "chunkd.startupTaints" . | splitList " " | toJson | quote }}}
     - {name: before, expression: "oldObject.spec.?taints.orValue([])"}
     - {name: after, expression: "object.spec.?taints.orValue([])"}
+    - {name: oldAnnotations, expression: "oldObject.metadata.?annotations.orValue({})"}
+    - {name: annotations, expression: "object.metadata.?annotations.orValue({})"}
+    - {name: oldManagers, expression: "dyn(oldObject.metadata).?managedFields.orValue([])"}
+    - {name: managers, expression: "dyn(object.metadata).?managedFields.orValue([])"}
   validations:
     # The sizes come first, so that a long list cannot exceed the cost limit.
     - expression: >-
@@ -28,7 +32,18 @@ spec:
         variables.before.all(taint, taint.key in variables.keys || taint in variables.after)
       message: chunkd's controller may only remove its startup taints
     # A mutating webhook may record every change in an annotation. Denying that would keep each new node tainted.
-    - expression: object.metadata.?annotations == oldObject.metadata.?annotations || size(variables.after) < size(variables.before)
+    # The API server updates managedFields before it calls webhooks, so only their annotations have no manager.
+    - expression: >-
+        variables.annotations == variables.oldAnnotations ||
+        size(variables.after) < size(variables.before) &&
+        size(variables.managers) > 0 && size(variables.managers) <= size(variables.oldManagers) + 1 &&
+        variables.managers != variables.oldManagers &&
+        variables.oldAnnotations.all(key, key in variables.annotations) &&
+        variables.annotations.all(key,
+        key in variables.oldAnnotations && variables.annotations[key] == variables.oldAnnotations[key] ||
+        !variables.managers.exists(entry,
+        has(entry.fieldsV1) && 'f:metadata' in entry.fieldsV1 && 'f:annotations' in entry.fieldsV1['f:metadata'] &&
+        ('f:' + key) in entry.fieldsV1['f:metadata']['f:annotations']))
       message: chunkd's controller may not change metadata.annotations
     {{- range list "metadata.?labels" "metadata.?finalizers" "metadata.?ownerReferences" "metadata.?generateName"
         "spec.?unschedulable" "spec.?podCIDRs" "spec.?providerID" }}
