@@ -30,7 +30,12 @@ follows_overrides() {
     on sh -c 'printf "%s\n" "#!/bin/sh -e" "# Starts containerd." "exec /usr/local/bin/containerd -l \$1" >/root/start; chmod +x /root/start'
     drop_in override ExecStart= 'ExecStart=/root/start info'
     starts_with '-l info'
-    on rm /root/start
+    # One script starts another, which has the program in a variable, and "$@" only in a function.
+    printf '%s\n' '#!/bin/sh' 'log() { echo "$@"; }' 'program=/usr/local/bin/containerd' 'exec "$program" -l "$1"' | on tee /root/start >/dev/null
+    on sh -c 'echo "exec /root/start warn" >/root/outer'
+    drop_in override ExecStart= 'ExecStart=/bin/bash /root/outer'
+    starts_with '-l warn'
+    on rm /root/start /root/outer
     drop_in zzz ExecStart= 'ExecStart="/usr/local/bin/containerd" -l error'
     starts_with '-l error'
     installs
