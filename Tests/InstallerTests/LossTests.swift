@@ -24,6 +24,7 @@ private struct ModelData {
     /// The snapshots that the ledger, the gate and the agent know.
     var known: [NodePart: Set<String>] = [:]
     var generations: [NodePart: String] = [:]
+    var witness: String?
     var findings: [String] = []
 
     private func has(_ part: NodePart, _ name: String) -> Bool { known[part]?.contains(name) == true }
@@ -60,7 +61,7 @@ private struct ModelData {
     }
 
     private mutating func reconcile() {
-        let found = Generations(generations)
+        let found = Generations(generations, witness: witness)
         findings += found.findings
         // chunksnap keeps the row of a lost layer that chunkd can fetch.
         let listed: [String: String] = containerd.parents.filter { name, parent in
@@ -79,6 +80,7 @@ private struct ModelData {
         let held: Set<String> = containerd.labels.union(containerd.parents.values)
         containerd.parents = containerd.parents.filter { !$0.value.isEmpty || held.contains($0.key) }
         for part in NodePart.allCases { generations[part] = found.nextTexts.last }
+        witness = found.nextTexts.last
     }
 
     mutating func restore(_ part: NodePart, from backup: ModelData) {
@@ -96,11 +98,24 @@ private struct ModelData {
         }
     }
 
-    private func heal(_ fates: [NodePart: Int]) async throws {
+    @Test func aTotalLossIsReportedWithoutTheWitness() async throws {
+        try await heal(Dictionary(uniqueKeysWithValues: NodePart.allCases.map { ($0, 2) }), losesWitness: true)
+    }
+
+    @Test func aHostHasNoProgramDirectoryToLose() throws {
+        let host = try DesiredState(hostOptions: ["--state-dir", "file:///a%20b", "--run-dir", "/run/c"])
+        #expect(host.stateDirectory == "/a b" && host.snapshotterSocket == "/run/c/snapshotter.sock")
+        let text = "OWN=2\nCOMMON=2\n"
+        let found = Generations([.containerd: text, .ledger: text, .agent: text], of: NodePart.all(of: host))
+        #expect(found.behind == [.gate])
+        #expect(throws: InstallError.self) { try DesiredState(hostOptions: ["--state-dir", "/a"]) }
+    }
+
+    private func heal(_ fates: [NodePart: Int], losesWitness: Bool = false) async throws {
         let node = try ModelNode(.kubeadm)
         var data = ModelData()
         node.onStep = { data.perform($0) }
-        node.change = { $0.storage.lacksGenerations = data.generations.isEmpty }
+        node.change = { $0.storage.lacksGenerations = data.generations.isEmpty && data.witness == nil }
         var backups: [(data: ModelData, disk: [String: String])] = [(data, [:])]
         for version in ["old", "new"] {
             node.version = version
@@ -112,6 +127,7 @@ private struct ModelData {
         for path in node.disk.keys where path.hasPrefix(node.paths.directory + "/") {
             node.disk[path] = backups[fates[.programs] ?? 0].disk[path]
         }
+        if losesWitness { data.witness = nil }
         let surviving: [String: ModelData.Image] = data.containerd.images
         node.boot(hasPrograms: fates[.programs] != 2)
         if fates[.programs] == 2 {
@@ -132,7 +148,7 @@ private struct ModelData {
             let runs: Bool = data.start(name, image)
             #expect(runs, "\(name): \(fates)")
         }
-        let behind: [NodePart] = NodePart.allCases.filter { fates[$0] == 2 || fates[$0] != fates.values.min() }
+        let behind: [NodePart] = NodePart.allCases.filter { fates[$0] != 0 }
         #expect(data.findings == behind.map { $0.rawValue + (fates[$0] == 2 ? " was lost" : " is an older copy") })
     }
 

@@ -51,7 +51,7 @@ serves_pods() { head -c 5 /dev/zero | call runtime.v1.RuntimeService/ListPodSand
 has_settled() { [ "$(on systemctl list-jobs --no-legend | grep -c chunkd-settle)" = 0 ]; }
 files() {
     on sh -c 'find /etc/systemd/system /etc/containerd /etc/udev /opt/chunkd /var/lib/chunkd /run/chunk* /run/systemd/system \
-        /var/lib/containerd/*chunkd /var/lib/rancher/k3s/agent/etc/containerd/*/* 2>/dev/null | sort'
+        /var/lib/chunkd.generation /var/lib/containerd/*chunkd /var/lib/rancher/k3s/agent/etc/containerd/*/* 2>/dev/null | sort'
 }
 
 # pod [NAME=VALUE…] COMMAND…: in a PID namespace of its own, with the node at /host and the variables of the README's command.

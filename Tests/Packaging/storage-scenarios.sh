@@ -1,5 +1,5 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
-# The scenarios of check-installer about the node's disks, for the long tier: heals, follows_containerd, spares_small_disk and clones.
+# The scenarios of check-installer about the node's disks, for the long tier.
 
 boots() {
     boot
@@ -55,6 +55,7 @@ heals() {
         # shellcheck disable=SC2086  # a list
         restore new:chunkd new:containerd $parts
         cp "$work/new/generation" "$root/opt/chunkd/node/"
+        cp "$work/new/generation" "$work/disk/chunkd.generation"
         boots
         works "$count" "$parts"
         reported "$report"
@@ -77,6 +78,12 @@ old:containerd|1|root is an older copy
 lost:containerd|0|root was lost
 CASES
     power_off
+    restore old:chunkd old:containerd
+    cp "$work/old/generation" "$root/opt/chunkd/node/"
+    boots
+    works 1 "all parts from one backup"
+    reported "root is an older copy.*the program directory is an older copy"
+    power_off
     restore new:chunkd new:containerd lost:chunkd/gate
     rm -r "$root/opt/chunkd"
     boot
@@ -95,6 +102,42 @@ CASES
     reported "root was lost.*the program directory was lost"
     rm -r "$work"/{old,new,other}
     removes
+}
+
+has_repaired() {
+    [ "$(on systemctl show -P ExecMainCode chunkd-repair)" != 0 ] && [ "$(on systemctl show -P ActiveState chunkd-repair)" = inactive ]
+}
+has_event() { on chunkctl events | grep "state lost.*$1"; }
+# A host that is set up as in docs/install/containerd.md. It stays one, so this scenario comes last.
+heals_host() {
+    local unit part
+    for unit in "$repository"/packaging/systemd/*.service; do
+        sed s,/usr/local/,/usr/,g "$unit" | on tee "/etc/systemd/system/${unit##*/}" >/dev/null
+    done
+    on systemd-sysusers - <"$repository/packaging/systemd/chunkd.sysusers"
+    on tee /usr/lib/tmpfiles.d/chunkd.conf <"$repository/packaging/systemd/chunkd.tmpfiles" >/dev/null
+    import 1
+    on sh -ec 'mkdir -p /etc/chunkd; echo "snapshotter: {enabled: true}" >/etc/chunkd/config.yaml; cd /root
+        chunksnap installer config dump containerd >node.toml
+        printf "%s\n" SOCKET=/run/chunkd/snapshotter.sock STATE_DIR=/var/lib/chunkd HOSTS_DIR= CLASS=false DEFAULT=true >settings
+        chunksnap installer config derive node.toml ./settings >/etc/containerd/config.toml
+        systemctl enable --quiet chunkgate chunkd chunksnap'
+    power_off
+    boot
+    await has_repaired
+    import 1 --snapshotter chunkd
+    discard
+    ! has_event '' || fail "a loss is reported on a new host"
+    for part in snapshotter:ledger "gate:gate's data"; do
+        power_off
+        restore "lost:chunkd/${part%:*}"
+        boot
+        await has_repaired
+        has_unpacked chunkd 1 || fail "$part: the image is not on chunksnap"
+        has_same_files "$(tops chunkd)"
+        await has_event "${part#*:} was lost"
+        ! has_event 'program directory' || fail "$part: a host has no program directory to lose"
+    done
 }
 
 # shares_data DIRECTORY: its adopted files are hard links or reflinks.

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// What the node is to become: the chart's environment variables, or the part of them that HOST_DIR/settings keeps.
 package struct DesiredState: Equatable, Sendable {
     package enum Action: Equatable, Sendable {
@@ -13,13 +15,15 @@ package struct DesiredState: Equatable, Sendable {
 
     package var action: Action
     package let paths: Paths
-    package let stateDirectory: String
+    /// Whether chunkd was installed without the chart.
+    package private(set) var isHostInstall: Bool = false
+    package private(set) var stateDirectory: String
     /// Whether nobody has chosen the state directory, so that a new installation may put it beside containerd's data.
     package let followsContainerd: Bool
     /// The share of a disk below which the kubelet evicts pods.
     package let minFreePercent: Int
     package let runDirectory: String
-    package let snapshotterSocket: String
+    package private(set) var snapshotterSocket: String
     package let controlSocket: String
     package let uid: UInt32
     package let gid: UInt32
@@ -81,6 +85,19 @@ package struct DesiredState: Equatable, Sendable {
         kubeletDirectory = given["KUBELET_DIR"]
         let lease = try number("LEASE_SECONDS", action == .prepareImage ? 0 : 3600)
         leaseSeconds = isLeaving && lease != 0 ? Self.leavingLeaseSeconds : lease
+    }
+
+    /// For the repair of a host, whose paths may have any characters.
+    /// - Parameter options: the output of `chunkctl snapshot-options`.
+    package init(hostOptions options: [String]) throws(InstallError) {
+        try self.init(.settle, variables: [:])
+        let words: [String] = options.map(PathArgument.path)
+        guard let state = words.flag("state-dir"), let run = words.flag("run-dir"), state.hasPrefix("/") else {
+            throw InstallError("expected the output of chunkctl snapshot-options")
+        }
+        isHostInstall = true
+        stateDirectory = state
+        snapshotterSocket = run + "/snapshotter.sock"
     }
 
     /// Paths that are removed or written as root: only plain absolute ones, never a top directory.

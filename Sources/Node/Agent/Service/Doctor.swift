@@ -169,8 +169,7 @@ struct Doctor {
                 advice: "check the disk and delete \(aside)*" + Self.seeDamage)
             : DoctorCheck(
                 name: "snapshots", status: .fail, found: found + "snapshots are lost, so some containers cannot start",
-                advice: "reboot the node; without the chart, remove all its pods and images, and then delete \(aside)*"
-                    + Self.seeDamage)
+                advice: "reboot the node, which repairs it, and then delete what remains of \(aside)*" + Self.seeDamage)
     }
 
     private func snapshotCheck() -> DoctorCheck? {

@@ -16,6 +16,7 @@ package enum InstallerCommand {
         On the node:
           settle SETTINGS          after a start of containerd: adopts images, or undoes settings that fail
           remove SETTINGS          stops the gate, and removes all that install made
+          repair OPTION…           without the chart: repairs lost state; takes chunkctl snapshot-options
           config dump COMMAND…     prints the configuration of containerd's COMMAND, with its drop-ins and defaults
           config get DUMP NAME     prints snapshotter, root, address, hosts, sandbox, discard, selinux or legacy
           config derive DUMP FILE  prints the configuration with chunkd; exits 1 with a reason if there is none
@@ -43,7 +44,7 @@ package enum InstallerCommand {
             do { exit(try await run(words) ? 0 : 2) } catch { InstallLog.fail("\(error)") }
         }
         tolerating("cannot wait for signals") { try signals.wait() }
-        _exit(["supervise", "settle"].contains(words.first) ? 0 : 1)
+        _exit(["supervise", "settle", "repair"].contains(words.first) ? 0 : 1)
     }
 
     /// False for an invalid command line.
@@ -73,6 +74,8 @@ package enum InstallerCommand {
         case ("settle", 1): try await onNode(.settle, settings: rest[0])
         // systemd sets TRIGGER_UNIT (since 252) when the timer started this, and not for an administrator.
         case ("remove", 1): try await onNode(.remove(byTimer: variables["TRIGGER_UNIT"] != nil), settings: rest[0])
+        case ("repair", 1...):
+            try await HostMachine(DesiredState(hostOptions: rest), root: "", variables: [:]).repairHost()
         case ("config", 1...) where try ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
         case ("--help", 0), ("-h", 0): print(usage)
         default:

@@ -61,6 +61,15 @@ final class HostMachine: Machine {
         return try await converge(to: desired) { shortfall = $0.shortfall }
     }
 
+    /// All that the installer does on a host, whose units and containerd's settings are the administrator's.
+    func repairHost() async throws {
+        runtime = try await runtimeObserver.observe(isOnTrial: false)
+        guard runtime.hasSnapshotter else { return log.say("no running containerd uses chunksnap: nothing to repair") }
+        try await repair.run(on: runtime, seconds: 60)
+        // The repair keeps the images that overlayfs has, whose layers containerd may have discarded.
+        if repair.hasFoundLoss, runtime.config?.snapshotter == "chunkd" { _ = await adopt(isRequired: false) }
+    }
+
     private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws
     {
         let deadline = Monotonic.now.adding(milliseconds: seconds * 1000)

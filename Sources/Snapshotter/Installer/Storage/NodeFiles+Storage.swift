@@ -32,8 +32,8 @@ extension NodeFiles {
 
     /// The lines of the node's mount table for overlays that have directories in this one.
     func overlays(in directory: String) throws -> [String] {
-        // Mount tables have no symbolic links.
-        let path: String = resolved(directory) + "/"
+        // Mount tables have no symbolic links, and escape spaces.
+        let path: String = resolved(directory).map { $0 == " " ? #"\040"# : String($0) }.joined() + "/"
         return String(decoding: try readProcFile(root + "/proc/1/mounts", limit: 256 << 20), as: UTF8.self).lines
             .filter { $0.hasPrefix("overlay ") && (strstr($0, "=" + path) != nil || strstr($0, ":" + path) != nil) }
     }

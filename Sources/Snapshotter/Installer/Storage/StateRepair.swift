@@ -13,6 +13,7 @@ final class StateRepair {
     private let log: InstallLog
     /// What the last complete run has left. While it stays so, there is nothing to compare.
     private var settled: (instance: String, inventory: [InventoryEntry])?
+    private(set) var hasFoundLoss: Bool = false
 
     /// Limit of images that a report names.
     private static let maxNamed: Int = 8
@@ -48,11 +49,15 @@ final class StateRepair {
     }
 
     private func attempt(_ runtime: Node.Runtime) async throws {
-        let paths: [NodePart: String] = NodePart.allCases.reduce(into: [:]) {
+        let parts: [NodePart] = NodePart.all(of: desired)
+        let paths: [NodePart: String] = parts.reduce(into: [:]) {
             $0[$1] = $1.generationFile(desired, root: runtime.root)
         }
         var entries: [InventoryEntry] = try await inventory(checksData: false)
-        let generations = Generations(paths) { try files.checkedText($0, limit: Generations.maxBytes) }
+        let witness: String? = files.text(Generations.witness, limit: Generations.maxBytes)
+        let generations = Generations(paths, witness: witness, of: parts) {
+            try files.checkedText($0, limit: Generations.maxBytes)
+        }
         if generations.behind.isEmpty, settled?.instance == runtime.instance, settled?.inventory == entries { return }
         if generations.strandsLayers { entries = try await inventory(checksData: true) }
 
@@ -91,6 +96,7 @@ final class StateRepair {
             }
         }
         if isLossKnown || removed != NamespaceRepair.Removed() {
+            hasFoundLoss = true
             report(generations.findings, removed, lost)
             // The probe makes the collector visit chunksnap, whose leftovers have names that containerd would use again.
             try await Snapshots(client: client).awaitAnswer()
@@ -99,6 +105,7 @@ final class StateRepair {
         try await removeOrphans(client, root: runtime.root)
         do {
             for text in generations.nextTexts { for path in paths.values { try files.write(path, text) } }
+            if let text = generations.nextTexts.last { try files.write(Generations.witness, text) }
         } catch { log.sayOnce("the node's state was not marked as consistent: \(error)") }
         settled = isCleared ? (runtime.instance, entries) : nil
     }
@@ -153,7 +160,10 @@ final class StateRepair {
 extension Generations {
     /// A missing file means that its part of the node was lost. An unreadable one counts as current, and must not
     /// prevent the repair, which replaces it.
-    init(_ paths: [NodePart: String], read: (String) throws -> String?) {
+    init(
+        _ paths: [NodePart: String], witness: String? = nil, of parts: [NodePart] = NodePart.allCases,
+        read: (String) throws -> String?
+    ) {
         var texts: [NodePart: String] = [:]
         var unreadable: [NodePart] = []
         for (part, path) in paths {
@@ -162,8 +172,8 @@ extension Generations {
                 unreadable.append(part)
             }
         }
-        let current: String? = Generations(texts).nextTexts.first
+        let current: String? = Generations(texts, witness: witness).nextTexts.first
         for part in unreadable { texts[part] = current }
-        self.init(texts)
+        self.init(texts, witness: witness, of: parts)
     }
 }
