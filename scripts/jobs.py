@@ -167,7 +167,7 @@ LONG = [
     Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
     Job("kubernetes-losses", 500, "cluster/kubernetes/test losses", ROOT),
     Job("installer-storage", 200,
-        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk clones heals_host", ROOT),
+        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk separates clones heals_host", ROOT),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
     *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
     *(

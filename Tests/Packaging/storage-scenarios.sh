@@ -218,6 +218,45 @@ mount_root() {
     ctr snapshots --snapshotter "$1" prepare --target "/run/root-$1" root "$(tops "$1")" | on sh
 }
 link_counts() { on find "/run/root-$1" ! -type d -printf '%P %n\n' | sort; }
+has_link_counts() { [ "$(link_counts "$1")" = "$2" ]; }
+remove_root() { on sh -ec "umount /run/root-$1; rmdir /run/root-$1" && ctr snapshots --snapshotter "$1" rm root; }
+has_former_trees() { [ "$(find "$work/disk/containerd" -name fs.old | wc -l)" = "$1" ]; }
+# On ext4, link counts return to what they were, and no running container loses a file.
+separates() {
+    local before
+    power_off
+    truncate -s 1G "$work/ext4"
+    mkfs.ext4 -q "$work/ext4"
+    mount -o loop "$work/ext4" "$work/disk/containerd"
+    boot
+    await is_plain
+    import 1
+    discard
+    mount_root overlayfs
+    before=$(link_counts overlayfs)
+    installs
+    await has_settled
+    mount_root chunkd
+    start_pod SUPERVISE_SECONDS=1 chunkgate-host supervise
+    await has_former_trees 5
+    [ "$(link_counts chunkd | cut -d' ' -f1)" = "$(cut -d' ' -f1 <<<"$before")" ] || fail "a running container has lost files"
+    remove_root chunkd
+    await has_former_trees 0
+    end_pod
+    has_link_counts overlayfs "$before" || fail "link counts stay doubled in a running container"
+    mount_root chunkd
+    has_link_counts chunkd "$before" || fail "link counts stay doubled in a new container"
+    works 1 ext4
+    remove_root chunkd
+    remove_root overlayfs
+    removes
+    power_off
+    umount "$work/disk/containerd"
+    boot
+    await is_plain
+    : >"$work/disk/starts"
+}
+
 # With reflinks, link counts stay as they were, in a container from before the installation and in a new one.
 clones() {
     local kind before snapshotter

@@ -179,7 +179,7 @@ struct Adoption: Sendable {
         return errors.merging(refused) { $1 }
     }
 
-    private static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }
+    static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }
 
     private func adopt(_ chain: Chain, _ layers: Layers) async throws {
         guard let top = chain.layers.last else { return }
@@ -206,7 +206,7 @@ struct Adoption: Sendable {
     }
 
     /// The directories in an option of an overlay, or the source of a bind mount. Skeletons have no data, and are left out.
-    private static func directories(_ mounts: [WireMount], option: String) throws -> [String] {
+    static func directories(_ mounts: [WireMount], option: String) throws -> [String] {
         let listed = mounts.first?.options.first { $0.hasPrefix(option) }?.dropFirst(option.count).split(separator: ":")
         let layers = listed?.filter { path in !(path.hasSuffix("s") && path.dropLast().last?.isNumber == true) }
         let directories = layers?.map(String.init) ?? mounts.map(\.source)

@@ -8,11 +8,14 @@ enum LayerCopy {
     /// Makes reflinks, else hard links, else copies. The paths are the node's.
     /// - Parameter mayClone: whether there is room for an inode per file.
     static func copy(_ source: String, to target: String, on files: NodeFiles, mayClone: Bool) async throws {
+        try await onThread { try fill(target, from: source, on: files, mayClone: mayClone) }
+    }
+
+    /// Runs work that blocks on the disk.
+    static func onThread(_ work: @escaping @Sendable () throws -> Void) async throws {
         try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
             do {
-                try LinuxSystem.Thread.start("copy") {
-                    continuation.resume(with: Result { try fill(target, from: source, on: files, mayClone: mayClone) })
-                }.detach()
+                try LinuxSystem.Thread.start("copy") { continuation.resume(with: Result(catching: work)) }.detach()
             } catch { continuation.resume(throwing: error) }
         }
     }
