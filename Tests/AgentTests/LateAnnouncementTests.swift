@@ -101,4 +101,45 @@ import Testing
             #expect(record(of: holder, about: file.id, on: asker) == .complete)
         }
     }
+
+    /// Load can exhaust any time limit, so a lookup gets several attempts. One that does not wait fails them all.
+    private func findsHolder(_ lookUp: @escaping @Sendable (PullRig, PullRig, Download) async -> Void) async throws
+        -> Bool
+    {
+        let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1)
+        let wanted = Download(PartSet(SHA256.hash([2]), [blob], key: nil), try File.sealed(name: "blob", [1]))
+        let isFound = Atomic(false)
+        for _ in 0..<5 where !isFound.load(ordering: .relaxed) {
+            try await PullTests().with(2, registry) { nodes in
+                for node in nodes { await node.holdAnnouncements() }
+                await lookUp(nodes[0], nodes[1], wanted)
+                isFound.store(record(of: nodes[0], about: wanted.parts.id, on: nodes[1]) != nil, ordering: .relaxed)
+            }
+        }
+        return isFound.load(ordering: .relaxed)
+    }
+
+    /// The stall outlasts two lookups of a mount.
+    @Test func aFullDownloadWaitsForAStalledTracker() async throws {
+        let isFound: Bool = try await findsHolder { holder, asker, wanted in
+            holder.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.registered))
+            await holder.stall(milliseconds: 2000)
+            await asker.cluster.partTable.join([wanted])
+        }
+        #expect(isFound)
+    }
+
+    @Test func aMountWaitsForAPeerThatIsTakingOverItsImages() async throws {
+        let isFound: Bool = try await findsHolder { holder, asker, wanted in
+            holder.cluster.beginRestoring()
+            asker.cluster.partTable.add(wanted)
+            async let lookup: Bool = asker.cluster.findsCompleteCopy(under: [wanted.parts.id])
+            // The pause is the delay that is tested.
+            try? await Task.sleep(for: TrackerSchedule.trackersTimeout + .milliseconds(200))
+            holder.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.complete))
+            await holder.cluster.endRestoring()
+            _ = await lookup
+        }
+        #expect(isFound)
+    }
 }

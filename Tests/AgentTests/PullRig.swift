@@ -172,6 +172,17 @@ final class PullRig: Sendable {
         await maintenance.value
     }
 
+    /// Blocks the thread that serves peers, handshakes included. Returns once it is blocked.
+    func stall(milliseconds: UInt32) async {
+        await withCheckedContinuation { continuation in
+            group.next().execute {
+                continuation.resume()
+                // The pause is the stall that is tested.
+                usleep(milliseconds * 1000)
+            }
+        }
+    }
+
     func stop() async throws {
         maintenance.cancel()
         await cluster.stop()

@@ -176,12 +176,7 @@ class Fleet:
         for node in nodes:
             node.processes.pop("chunkd").stop()
             node.configure()
-            start = len(node.log("chunkd"))
             node.start("chunkd")
-            # It is a member before it shares its images again. Earlier releases do not log that.
-            if len(self.nodes) > 1 and node.programs == rig.PROGRAMS:
-                rig.until(TIMEOUT, f"{node.name} shares its images",
-                          lambda node=node, start=start: "stored images are shared" in node.log("chunkd")[start:])
         self.await_members()
 
     def await_members(self) -> None:

@@ -96,6 +96,7 @@ package final class ClusterNode: Sendable {
     private let seeds: SeedFinder
     let trackers: Trackers
     let client: PeerClient
+    private let restoreDeadline = Mutex<Duration?>(nil)
     private let server = Mutex<PeerServer?>(nil)
 
     /// Loads certificates and makes this node's record. Blocks on file I/O. Without usable files, the node neither
@@ -132,16 +133,16 @@ package final class ClusterNode: Sendable {
         view = ClusterView(
             record, metrics: dependencies.metrics, clusterMetrics: dependencies.clusterMetrics,
             logger: dependencies.logger)
-        let makeClient: () -> PeerClient = { [store, view] in
+        let makeClient: (PeerClient.Limits) -> PeerClient = { [store, view] limits in
             PeerClient(
-                store: store, observer: observer,
+                store: store, limits: limits, observer: observer,
                 onReceived: { bytes, peer in
                     dependencies.clusterMetrics.receivedWireBytes.increment(by: bytes)
                     if view.isInOtherZone(peer) { dependencies.clusterMetrics.crossZoneBytes.increment(by: bytes) }
                 },
                 onTimeout: { view.noteTimeout(of: $0) })
         }
-        client = makeClient()
+        client = makeClient(.init())
         let waiting = WaitingRoom()
         blobs = SharedBlobs(view, waiting: waiting)
         // This precedes the listener of gossip, which signs the record.
@@ -155,7 +156,9 @@ package final class ClusterNode: Sendable {
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
             policy: SharingPolicy(unshared: settings.unsharedImages))
-        transfers = PeerTransfers(view, client: makeClient(), urgentClient: client)
+        var downloadLimits = PeerClient.Limits()
+        downloadLimits.connect = TrackerSchedule.downloadTimeout
+        transfers = PeerTransfers(view, client: makeClient(downloadLimits), urgentClient: client)
         partTable = PartTable(view, trackers: trackers)
         let complaints = ChunkComplaints(
             view: view, blobs: blobs, fetchQueue: dependencies.fetchQueue, gate: dependencies.gate)
@@ -198,6 +201,18 @@ package final class ClusterNode: Sendable {
     package func endRestoring() async {
         await chunks.waitUntilOpened()
         trackers.isRestoring.store(false, ordering: .releasing)
+    }
+
+    /// Lets a pull wait for `endRestoring`, before which it finds no base for deltas and sends no direct query. All
+    /// callers share one time limit.
+    package func waitUntilRestored() async {
+        if isAlone { return }
+        let end: Duration = restoreDeadline.withLock { deadline in
+            let end: Duration = deadline ?? view.now + Trackers.restoreTimeout
+            deadline = end
+            return end
+        }
+        await trackers.waitUntilRestored(end: end)
     }
 
     /// Whether this node knows no other one that lives.

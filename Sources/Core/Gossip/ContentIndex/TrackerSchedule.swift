@@ -6,6 +6,8 @@ package enum TrackerSchedule {
     /// can serve the mount as well: peers only save its traffic.
     package static let trackersTimeout = Duration.milliseconds(800)
     package static let trackerTimeout = Duration.milliseconds(400)
+    /// How long a full download waits for a stalled node. Going on without it can cost a whole copy from the registry.
+    package static let downloadTimeout: Duration = .seconds(3)
     /// Trackers are asked again after these pauses, since nodes that mount at the same moment reach them one by one.
     /// `turn` is the tracker's place after the one that was asked first.
     package static let again: [(pause: Duration, turn: Int)] = [

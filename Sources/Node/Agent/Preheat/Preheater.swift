@@ -214,7 +214,7 @@ actor Preheater {
 
     /// Downloads the image that the reference resolves to now, unless it is ready. Returns its manifest digest.
     private func download(_ item: PreheatSelection.Item, _ progress: Monitor<ProgressReport?>) async throws -> Digest {
-        try await images.sync.waitUntilSynced()
+        try await images.sync.waitUntilReadyToPull()
         if jobs[item.name]?.status.state == .ready, let digest = ledger.holds[item.name]?.complete,
             try await images.resolver.resolves(item.image, to: digest)
         {

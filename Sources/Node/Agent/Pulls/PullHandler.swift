@@ -82,7 +82,7 @@ final class PullHandler: Sendable {
         }
         var kind: PullPlan.Failure.Kind = .unknown
         do {
-            try await images.sync.waitUntilSynced()
+            try await images.sync.waitUntilReadyToPull()
             var facts: PullPlan.Facts = await images.containers.pullFacts(reference)
             facts.mayWait = wait != nil
             let manifest: ResolvedManifest = try await manifest(for: request, reference, facts)

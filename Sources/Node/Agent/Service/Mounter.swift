@@ -33,7 +33,7 @@ final class Mounter: Sendable {
 
     func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         try await reporting(request.reference, isVolume: false) {
-            try await images.sync.waitUntilSynced()
+            try await images.sync.waitUntilReadyToPull()
             let requester: Requester? = await self.requester(of: request)
             return try await open(request.reference, progress) {
                 try await images.resolver.resolve(request.reference, for: requester)
@@ -50,7 +50,7 @@ final class Mounter: Sendable {
     func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         try await reporting(request.reference, isVolume: true) {
             let requester: Requester = try Requester.pod(request)
-            try await images.sync.waitUntilSynced()
+            try await images.sync.waitUntilReadyToPull()
             return try await open(request.reference, progress) {
                 try await volumeLookups.run(request) { [images] in
                     try await images.resolver.resolve(request.reference, for: requester)

@@ -22,7 +22,7 @@ struct Prefetcher {
 
     func prefetch(_ request: PrefetchRequest, progress: @escaping ControlCall.Progress) async throws -> PrefetchReply {
         let start = Monotonic.now
-        try await images.sync.waitUntilSynced()
+        try await images.sync.waitUntilReadyToPull()
         let reference: String = request.reference
         let latest: Monitor<ProgressReport> = Monitor(ProgressReport("resolve"))
         let current: @Sendable () -> ProgressReport = { latest.withLock { $0 } }

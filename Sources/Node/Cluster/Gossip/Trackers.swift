@@ -34,27 +34,88 @@ final class Trackers: MountHandler {
 
     /// Tells one tracker per name that this node is interested, and learns of other interested nodes from it. If the
     /// tracker does not answer or names no node, the next one is asked.
-    func seek(_ ids: [WireID]) async { await Self.batches(ids).concurrentMap { await self.seek(batch: $0) } }
+    /// - Parameter timeout: replaces the short limits of a mount.
+    /// - Returns: the ids for which no node was named.
+    @discardableResult
+    func seek(_ ids: [WireID], timeout: Duration? = nil) async -> [WireID] {
+        Array(await Self.batches(ids).concurrentMap { await self.seek(batch: $0, timeout: timeout) }.joined())
+    }
 
     /// `seek`, then `confirm` in the time that is left.
     func seekAndConfirm(_ ids: [WireID]) async {
-        let end: Duration = view.now + TrackerSchedule.trackersTimeout
+        let start: Duration = view.now
         await seek(ids)
-        await confirm(ids, within: min(TrackerSchedule.trackerTimeout, end - view.now))
+        await confirm(ids, within: timeToConfirm(since: start))
+    }
+
+    /// What is left for `confirm` of a mount's lookup that began at `start`.
+    func timeToConfirm(since start: Duration) -> Duration {
+        min(TrackerSchedule.trackerTimeout, start + TrackerSchedule.trackersTimeout - view.now)
+    }
+
+    /// The lookup before a full download. It asks twice, to find the nodes that begin at the same moment, and waits for
+    /// a late tracker if no other has named a node.
+    func seekForDownload(_ ids: [WireID]) async {
+        let end: Duration = view.now + TrackerSchedule.downloadTimeout
+        func ask() async {
+            let start: Duration = view.now
+            let open: [WireID] = await seek(ids).filter { !view.isCompleteOnPeer($0) }
+            // Half the limit, since a timer can expire a little early.
+            if view.now - start > TrackerSchedule.trackerTimeout / 2 {
+                await seek(open, timeout: end - view.now)
+            }
+        }
+        await ask()
+        // If it is cancelled, the result is no longer needed.
+        try? await Task.sleep(for: TrackerSchedule.settling)
+        await ask()
+        await confirm(ids, within: max(TrackerSchedule.trackerTimeout, end - view.now))
     }
 
     /// Asks a few nodes for their own records. Announcements lag, so trackers do not know yet that a node has just
     /// completed a blob, or has just restarted with it.
-    func confirm(_ ids: [WireID], within time: Duration) async {
+    func confirm(_ ids: [WireID], within time: Duration, onlyNewcomers: Bool = false) async {
         // Nodes that restart together would wait for each other.
         guard time > .zero, !isRestoring.load(ordering: .acquiring) else { return }
         let state: ClusterState = view.snapshot
         let (open, nodes) = state.unconfirmed(ids, now: view.now)
-        let queries: [(NodeName, [WireID])] = nodes.flatMap { node in Self.batches(open).map { (node, $0) } }
-        await queries.concurrentMap { [own = state.membership.own] node, blobs in
+        let newcomers: [ClusterState.Newcomer] = state.recentNewcomers(now: view.now)
+        await nodes.concurrentMap { node in
+            let newcomer: ClusterState.Newcomer? = newcomers.first { $0.name == node }
+            if newcomer?.wasAwaited == false {
+                await self.query(newcomer: node, about: open, silence: time)
+            } else if newcomer != nil || !onlyNewcomers {
+                await self.query(node, about: open, within: time)
+            }
+        }
+    }
+
+    private func query(_ node: NodeName, about ids: [WireID], within time: Duration) async {
+        await Self.batches(ids).concurrentMap { [own = view.state.withLock { $0.membership.own }] blobs in
             var message = MountMessage(items: [.record(own)])
             message.seek = MountMessage.Seek(blobs: blobs, limit: 0, isTracker: true)
             _ = await self.send(message, to: node, within: time)
+        }
+    }
+
+    /// A node that holds the query but answers a probe is taking over its images, and is waited for once. One that
+    /// answers neither is given up after `silence`.
+    private func query(newcomer node: NodeName, about ids: [WireID], silence: Duration) async {
+        guard let endpoint: PeerEndpoint = view.endpoint(of: node) else { return }
+        let start: Duration = view.now
+        await withTaskGroup(of: Bool.self) { group in
+            group.addTask { [self] in
+                await query(node, about: ids, within: Self.restoreTimeout)
+                if !Task.isCancelled, view.now - start > silence { view.state.withLock { $0.noteAwaited(node) } }
+                return true
+            }
+            group.addTask { [client] in
+                // It is cancelled when the query has ended.
+                guard (try? await Task.sleep(for: silence / 4)) != nil else { return true }
+                return await client.ignoresProbe(endpoint, inSmallPackets: false, within: silence * 3 / 4)
+            }
+            while await group.next() == false {}
+            group.cancelAll()
         }
     }
 
@@ -64,13 +125,14 @@ final class Trackers: MountHandler {
         return stride(from: 0, to: ids.count, by: size).map { Array(ids[$0...].prefix(size)) }
     }
 
-    private func seek(batch ids: [WireID]) async {
-        let end = view.now + TrackerSchedule.trackersTimeout
+    private func seek(batch ids: [WireID], timeout: Duration?) async -> [WireID] {
+        let end: Duration = view.now + (timeout ?? TrackerSchedule.trackersTimeout)
+        let limit: Duration = timeout.map { $0 / 2 } ?? TrackerSchedule.trackerTimeout
         var open = ids
         let turns = view.state.withLock { $0.announcements.turns($0.index) }
         for turn in 0..<turns {
             let time = view.now
-            guard !open.isEmpty, time < end else { return }
+            guard !open.isEmpty, time < end else { break }
             let calls = view.state.withLock { $0.announcements.ask(open, turn: turn, $0.index, now: time) }
             // No mount waits for a tracker that does not answer probes.
             let selector: PeerSelector = view.state.withLock { $0.selector }
@@ -78,9 +140,10 @@ final class Trackers: MountHandler {
             if !silent.isEmpty { Task { await make(silent, within: Self.announceTimeout) } }
             let found = await make(
                 calls.filter { !selector.failsProbes($0.tracker) },
-                within: turns == 1 ? end - time : min(TrackerSchedule.trackerTimeout, end - time))
+                within: turns == 1 ? end - time : min(limit, end - time))
             open.removeAll { found.contains($0) }
         }
+        return open
     }
 
     /// Asks trackers again for a few seconds, in the background. `publish` updates this node's records first.
@@ -156,15 +219,19 @@ final class Trackers: MountHandler {
         return named.isEmpty ? [] : try? MountMessage(named: named).encoded()
     }
 
-    /// Answers a direct query with the state of this moment.
-    private func ownRecords(of ids: [WireID]) async -> [UInt8]? {
-        let mayWait: Bool = waitingQueries.add(1, ordering: .relaxed).newValue <= Self.maxWaitingQueries
-        defer { waitingQueries.subtract(1, ordering: .relaxed) }
-        let end: Duration = view.now + (mayWait ? Self.restoreTimeout : .zero)
+    /// Returns when this node has taken over its stored images, or at `end`.
+    func waitUntilRestored(end: Duration) async {
         while isRestoring.load(ordering: .acquiring), view.now < end, !Task.isCancelled {
             // If it is cancelled, the loop ends.
             try? await Task.sleep(for: .milliseconds(20))
         }
+    }
+
+    /// Answers a direct query with the state of this moment.
+    private func ownRecords(of ids: [WireID]) async -> [UInt8]? {
+        let mayWait: Bool = waitingQueries.add(1, ordering: .relaxed).newValue <= Self.maxWaitingQueries
+        defer { waitingQueries.subtract(1, ordering: .relaxed) }
+        if mayWait { await waitUntilRestored(end: view.now + Self.restoreTimeout) }
         refresh.withLock { $0 }(ids)
         let named: [MountMessage.Named] = view.state.withLock { $0.ownRecords(of: ids) }
         return named.isEmpty ? [] : try? MountMessage(named: named).encoded()

@@ -165,6 +165,8 @@ package final class MetadataSharing: Sendable {
         else { return }
         await trackers.seek([shared.id])
         if now - began > Self.quickTrackers { changeMetadata(of: manifest) { $0.hasSlowTrackers = true } }
+        guard isFirst, !hasHolder(of: document, shared) else { return }
+        await trackers.confirm([shared.id], within: trackers.timeToConfirm(since: began), onlyNewcomers: true)
     }
 
     /// Asks trackers for the holders of several layers or public manifests, all at once. Earlier failures no longer count.

@@ -54,16 +54,7 @@ package final class PartTable: Sendable {
             }
         }
         if ids.isEmpty || areFiles && view.isAlone { return }
-        await trackers.seek(ids)
-        // If it is cancelled, the result is no longer needed.
-        try? await Task.sleep(for: TrackerSchedule.settling)
-        if areFiles {
-            await trackers.seek(ids)
-            // A whole file is worth a longer wait than a lazy mount.
-            await trackers.confirm(ids, within: Trackers.restoreTimeout)
-        } else {
-            await trackers.seekAndConfirm(ids)
-        }
+        await trackers.seekForDownload(ids)
         trackers.seekAgain(ids)
     }
 

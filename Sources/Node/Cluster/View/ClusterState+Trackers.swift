@@ -38,6 +38,8 @@ extension ClusterState {
     /// Time in which a newcomer may not have announced its stored content yet.
     private static let newcomerTime: Duration = .seconds(15)
 
+    func recentNewcomers(now: Duration) -> [Newcomer] { newcomers.filter { now - $0.since < Self.newcomerTime } }
+
     /// The blobs that no node is known to have in full, and the nodes that may have more of them than they have
     /// announced.
     func unconfirmed(_ blobs: [WireID], now: Duration) -> (blobs: [WireID], nodes: [NodeName]) {
@@ -56,7 +58,7 @@ extension ClusterState {
                 blob, segment: Rendezvous.hash(of: own), limit: Self.directCount - nodes.count, where: isAsked)
             nodes += found
         }
-        return (open, nodes + newcomers.filter { now - $0.since < Self.newcomerTime }.map(\.name).filter(isAsked))
+        return (open, nodes + recentNewcomers(now: now).map(\.name).filter(isAsked))
     }
 
     /// The answer to a direct query.

@@ -4,13 +4,20 @@ import Gossip
 
 /// What this node knows about its peers: the state machines that feed each other. A value.
 struct ClusterState {
+    struct Newcomer {
+        let name: NodeName
+        let since: Duration
+        /// Whether a lookup has already waited for it to take over its stored images.
+        var wasAwaited: Bool = false
+    }
+
     var membership: Membership
     var index = ContentIndex()
     /// Decides what this node tells trackers about its content, and when it asks them.
     var announcements: Announcements
     var selector: PeerSelector
     /// The last few nodes that have joined, restarted or become reachable again, the latest first.
-    private(set) var newcomers: [(name: NodeName, since: Duration)] = []
+    private(set) var newcomers: [Newcomer] = []
 
     init(membership: Membership, selector: PeerSelector) {
         self.membership = membership
@@ -52,10 +59,16 @@ struct ClusterState {
         }
     }
 
+    mutating func noteAwaited(_ name: NodeName) {
+        if let index = newcomers.firstIndex(where: { $0.name == name }) { newcomers[index].wasAwaited = true }
+    }
+
     private mutating func noteMember(_ member: Member, _ now: Duration) {
         let record = member.record
         if member.state == .alive {
-            newcomers = [(record.name, now)] + newcomers.filter { $0.name != record.name }.prefix(Self.directCount - 1)
+            newcomers =
+                [Newcomer(name: record.name, since: now)]
+                + newcomers.filter { $0.name != record.name }.prefix(Self.directCount - 1)
         }
         switch member.state {
         case .alive, .suspect: index.setMember(record.name, zone: record.zone, boot: record.boot, now: now)

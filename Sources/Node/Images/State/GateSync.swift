@@ -199,6 +199,12 @@ package final class GateSync {
         }
     }
 
+    /// The same for a pull, which also needs the stored images to be shared. The caller must hold no image's lock.
+    package func waitUntilReadyToPull() async throws {
+        try await waitUntilSynced()
+        await dependencies.cluster?.waitUntilRestored()
+    }
+
     package func noteGateDown() {
         connection = 0
         isSynced = false

@@ -246,7 +246,8 @@ package final class PeerClient: Sendable {
         _ request: [UInt8], to peer: PeerEndpoint, timeout: Duration? = nil
     ) async throws(PeerError) -> [UInt8] {
         let result = try await message(
-            .post, .mount, request, to: peer, limit: PeerProtocol.maxMountBytes, total: timeout ?? limits.gossip)
+            .post, .mount, request, to: peer, limit: PeerProtocol.maxMountBytes, total: timeout ?? limits.gossip,
+            connect: timeout)
         guard result.head.status == 200 else { throw Self.unexpected(peer, .mount, result.head) }
         return result.body
     }
@@ -282,12 +283,12 @@ package final class PeerClient: Sendable {
 
     private func message(
         _ method: TransferRequest.Method, _ call: PeerCall, _ body: [UInt8]?, to peer: PeerEndpoint, limit: Int,
-        total: Duration?
+        total: Duration?, connect: Duration? = nil
     ) async throws(PeerError) -> TransferResult {
         var http = PeerHTTP.Call(method, call.target)
         http.body = body
         http.timeouts = PeerHTTP.timeouts(
-            connect: min(limits.connect, total ?? limits.connect), firstByte: limits.firstByte, total: total)
+            connect: connect ?? min(limits.connect, total ?? limits.connect), firstByte: limits.firstByte, total: total)
         return try await messages.perform(http, to: peer, try messages.begin(), sink: .collecting(limit: limit))
     }
 
