@@ -303,7 +303,7 @@ final class FakeGate: Sendable {
                     }
                 }
                 return [(.blocked(waits), true)]
-            case .extendDeadline, .keepImages: return [Self.refusal(0, "")]
+            case .extendDeadline, .keepImages, .findReads: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]

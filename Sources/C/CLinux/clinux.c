@@ -38,6 +38,15 @@ int clinux_open_beneath(int dirfd, const char *path, int flags, mode_t mode) {
                            .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS};
     return (int)syscall(SYS_openat2, dirfd, path, &how, sizeof how);
 }
+#ifndef RESOLVE_CACHED
+#define RESOLVE_CACHED 0x20
+#endif
+int clinux_open_cached(int dirfd, const char *path) {
+    struct open_how how = {.flags = O_RDONLY | O_NONBLOCK | O_NOFOLLOW | O_CLOEXEC,
+                           .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_CACHED};
+    int fd = (int)syscall(SYS_openat2, dirfd, path, &how, sizeof how);
+    return fd < 0 && errno == EINVAL ? clinux_open_beneath(dirfd, path, O_RDONLY | O_NONBLOCK, 0) : fd;
+}
 int clinux_open_child(int dirfd, const char *name) {
     struct open_how how = {.flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC,
                            .resolve = RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS | RESOLVE_NO_XDEV};

@@ -65,6 +65,30 @@ struct DataFinderTests {
         #expect(try owners([(2, 8..<12)], maxInodes: 1) == ["none"])
     }
 
+    @Test func chosenRangesAreLocatedAndSkippedDirectoriesAreNotEntered() throws {
+        let attributes = FileTree.Attributes(permissions: 0o644)
+        let tree = FileTree(inodes: [
+            .init(attributes, .directory(.init([.init(name: [0x61], inode: 1), .init(name: [0x62], inode: 2)]))),
+            .init(attributes, .directory(.init([.init(name: [0x66], inode: 3)]))),
+            .init(attributes, .directory(.init([.init(name: [0x66], inode: 4)]))),
+            .init(attributes, .file(size: 4096, [.init(fileBlock: 0, device: 1, block: 0, count: 1)])),
+            .init(attributes, .file(size: 8 * 4096, [.init(fileBlock: 0, device: 1, block: 1, count: 8)])),
+        ])
+        var paths: [String] = []
+        var pieces: [FilePiece] = []
+        func choose(_ path: [UInt8], _ isFile: Bool) -> [Range<UInt64>]? {
+            paths.append(String(decoding: path, as: UTF8.self))
+            return path == [0x61] ? nil : [8192..<12288]
+        }
+        try BootstrapWriter.write(tree, devices: [.init(size: 9 * 4096)]).withUnsafeBytes { image in
+            for isOver in [true, false] {
+                try DataFinder.locate(image, isOver: { isOver }, choose: choose, use: { pieces.append($0) })
+            }
+        }
+        #expect(paths == ["a", "b", "b/f"])
+        #expect(pieces == [FilePiece(offset: 8192, count: 4096, device: 1, deviceOffset: 12288)])
+    }
+
     @Test func aSearchEndsAtItsLimitAndWhenNothingIsWanted() throws {
         let fixture = try Fixture(Fixture.various)
         try fixture.bootstrap.withUnsafeBytes { image in

@@ -42,6 +42,27 @@ def test_two_images_at_once(scene):
     assert scene.registry.sent[base.digest] < 1.5 * len(base.blob), f"{scene.registry.sent[base.digest] / len(base.blob):.2f} copies"
 
 
+def learn_after_full_pull(scene, node, image):
+    equal(set(scene.run(node, image)), {"download"})
+    trace = node.state / "agent/content" / f"{image.manifest.removeprefix('sha256:')}.trace"
+    rig.until(30, "the trace has the lowest layer", lambda: trace.exists() and "\n0 " in trace.read_text())
+    node.await_attestations(image)
+
+
+def check_replay(node, image):
+    replays = 'chunkd_trace_replays_total{outcome="learned"'
+    before = node.metric(replays)
+    node.containerd.pull(image)
+    rig.until(30, "the trace is replayed", lambda: node.metric(replays) > before)
+
+
+@pytest.mark.healthy
+def test_trace_of_full_pull(scene):
+    image = scene.image("private/taught", scene.layer(4 * MEBIBYTE))
+    learn_after_full_pull(scene, scene.nodes[0], image)
+    check_replay(scene.nodes[1], image)
+
+
 @pytest.mark.healthy
 def test_trace_of_previous_build(scene):
     """The second node has run the old build lazily. Its pull of the new one passes the trace on to an empty node."""
@@ -54,10 +75,7 @@ def test_trace_of_previous_build(scene):
         second.containerd.pull(image)
         trace = second.state / "agent/content" / f"{image.manifest.removeprefix('sha256:')}.trace"
         rig.until(30, "the trace is stored", trace.exists)
-    replays = 'chunkd_trace_replays_total{outcome="learned"'
-    before = third.metric(replays)
-    third.containerd.pull(new)
-    rig.until(30, "the trace is replayed", lambda: third.metric(replays) > before)
+    check_replay(third, new)
 
 
 @pytest.mark.healthy

@@ -60,6 +60,8 @@ int clinux_fanotify_mark_fd(int group, uint32_t flags, uint64_t mask, int fd);
 // --- files -----------------------------------------------------------------------------------------------------
 // openat2(2), Linux 5.6: RESOLVE_BENEATH | RESOLVE_NO_SYMLINKS, so no path component can lead elsewhere.
 int clinux_open_beneath(int dirfd, const char *path, int flags, mode_t mode);
+// The same for reading, but EAGAIN unless the path is in the dentry cache. Before Linux 5.12, it opens any path.
+int clinux_open_cached(int dirfd, const char *path);
 // Opens a directory by its name in another one, to list it. No link is followed, and no mount point is entered (EXDEV).
 int clinux_open_child(int dirfd, const char *name);
 // Opens the parent of an open directory.

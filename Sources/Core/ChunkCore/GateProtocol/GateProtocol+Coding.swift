@@ -12,6 +12,7 @@ extension GateProtocol {
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
             mapLayers, awaitDeletion, endPull, resumeFile, removeRecord, awaitSkeletons, showSnapshot
+        case findReads
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -80,6 +81,9 @@ extension GateProtocol {
             out = header(.verify, number)
             for value in [blob, first, count] { out.integer(value) }
         case .removeImage(let manifest): out = header(.removeImage, number, manifest)
+        case .findReads(let blob):
+            out = header(.findReads, number)
+            out.integer(blob)
         case .blobFile(let blob):
             out = header(.blobFile, number)
             out.integer(blob)
@@ -196,6 +200,7 @@ extension GateProtocol {
         case .verify:
             request = .verify(blob: try reader.u32(), first: try reader.u32(), count: try reader.u32())
         case .removeImage: request = .removeImage(manifest: try reader.sha256())
+        case .findReads: request = .findReads(blob: try reader.u32())
         case .blobFile: request = .blobFile(blob: try reader.u32())
         case .bootstrapFile: request = .bootstrapFile(manifest: try reader.sha256())
         case .makeSnapshot: request = .makeSnapshot(id: try reader.u64(), like: try reader.like())

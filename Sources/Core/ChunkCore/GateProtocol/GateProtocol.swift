@@ -382,6 +382,9 @@ package enum GateProtocol {
         /// lapses after one deadline unless it is repeated. → `reply`, if the request has a number; EINVAL when the
         /// gate's deadline is not `from`, or `to` is more than an hour
         case extendDeadline(from: UInt32, to: UInt32)
+        /// Find the chunks of a complete layer that containers have read. → `touched`…, `reply` with the milliseconds
+        /// that the search took
+        case findReads(blob: UInt32)
     }
 
     /// Frames from chunkgate to chunkd. `request` is 0 in frames that answer no request.

@@ -28,6 +28,33 @@ package struct DataFinder {
         try DataFinder(image, maxInodes: maxInodes).search(devices, isWanted)
     }
 
+    /// Passes on the locations of chosen parts of files, until `isOver`.
+    /// - Parameter choose: gets the path of a directory or a regular file, and returns the wanted ranges of a file. Nil
+    ///   skips the path, with everything below it.
+    package static func locate(
+        _ image: UnsafeRawBufferPointer, isOver: () -> Bool,
+        choose: (_ path: [UInt8], _ isFile: Bool) throws -> [Range<UInt64>]?, use: (FilePiece) -> Void
+    ) throws {
+        let reader = TreeReader(bytes: ImageBytes(image), superblock: try Superblock(image: image))
+        var pending: [(nid: UInt64, prefix: [UInt8])] = [(UInt64(reader.superblock.rootNid), [])]
+        while let directory = pending.popLast() {
+            for entry in try reader.entries(of: try reader.inode(directory.nid)) {
+                if isOver() { return }
+                let isFile: Bool = entry.type == FileType.regular.rawValue
+                let path: [UInt8] = directory.prefix + entry.name
+                guard isFile || entry.type == FileType.directory.rawValue, let ranges = try choose(path, isFile) else {
+                    continue
+                }
+                if !isFile { pending.append((entry.nid, path + [UInt8(ascii: "/")])) }
+                for range in ranges where isFile && !isOver() {
+                    try reader.pieces(of: try reader.inode(entry.nid), in: range) { piece in
+                        if let part: FilePiece = piece.part(in: range) { use(part) }
+                    }
+                }
+            }
+        }
+    }
+
     init(_ image: UnsafeRawBufferPointer, maxInodes: Int) throws(ErofsError) {
         reader = TreeReader(bytes: ImageBytes(image), superblock: try Superblock(image: image))
         self.maxInodes = maxInodes

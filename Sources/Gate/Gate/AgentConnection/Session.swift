@@ -171,6 +171,10 @@ struct AgentServer: Sendable {
             guard let open = blob(handle, for: number) else { break }
             open.copied.noteShared()
             outbox.send(.done(), number: number, file: open.blob.reader)
+        case .findReads(let handle):
+            guard let open = blob(handle, for: number) else { break }
+            let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.findReads(of: open), number: number) }
+            if !isQueued { refuseForNow(number) }
         case .stat: outbox.send(.counters(gate.statistics()), number: number)
         case .listBlocked: outbox.send(.blocked(gate.blockedReaders()), number: number)
         case .extendDeadline(let from, let to):

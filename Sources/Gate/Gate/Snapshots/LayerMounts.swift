@@ -48,6 +48,12 @@ final class LayerMounts: Sendable {
         return isUsable ? found : nil
     }
 
+    /// The mounts with this blob that containerd has been told of.
+    func promised(with blob: Blob) -> [StoredImage] {
+        mounted.withLock { $0.values.compactMap { $0.promised == nil ? nil : $0.image } }
+            .filter { $0.blobs.contains { $0 === blob } }
+    }
+
     /// Drops the cached pages of complete backing files, since their mounts have their own (docs/internals/kernel.md,
     /// law 27).
     func dropCopies() {

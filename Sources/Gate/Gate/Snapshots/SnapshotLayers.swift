@@ -13,7 +13,7 @@ final class SnapshotLayers: Sendable {
     let views: ImageViews
     let skeletons: Skeletons
     private let images: ImageAdmin
-    private let mounts: LayerMounts
+    let mounts: LayerMounts
     private let log: GateLog
     /// File systems without a snapshot, with their chain IDs and the time from which they may be removed.
     private let unwanted: Mutex<[Digest: (chain: Digest?, due: Monotonic)]> = Mutex([:])

@@ -234,6 +234,19 @@ package final class GateClient: Sendable {
         try await file(.blobFile(blob: blob), over: connection)
     }
 
+    /// Has the gate report what containers have read of a complete layer. Returns the time that this took it, or nil
+    /// if it is too old for that.
+    package func findReads(_ blob: UInt32) async throws(AgentError) -> Duration? {
+        do throws(AgentError) {
+            let events = try await call(.findReads(blob: blob)).events
+            guard case .reply(_, let value, _) = events.last else { throw Self.unexpected(events) }
+            return .milliseconds(value)
+        } catch {
+            guard error.errno == ENOSYS else { throw error }
+            return nil
+        }
+    }
+
     /// An image's bootstrap, for reading only. Fails with ENOENT when the gate does not have the image.
     package func bootstrapFile(_ manifest: Digest) async throws(AgentError) -> File {
         try await file(.bootstrapFile(manifest: manifest))

@@ -8,7 +8,7 @@ import Fetching
 import Logging
 import OCISpec
 
-/// Records the start of each lazily mounted image, and keeps the result for peers: docs/internals/formats/trace.md,
+/// Records the start of each new image, and keeps the result for peers: docs/internals/formats/trace.md,
 /// "Learned traces".
 @ImageActor
 final class TraceLearner {
@@ -26,6 +26,9 @@ final class TraceLearner {
     /// Time for which reads are still reported once all chunks are here, at most.
     private static let completeTime: Duration = .seconds(10)
 
+    /// The pause after a search for reads, in multiples of its duration. Searches so take at most 5% of one CPU.
+    private static let searchPause: Int = 19
+
     private let dependencies: ImageDependencies
     private let table: ImageTable
     /// Nil without peers.
@@ -33,6 +36,9 @@ final class TraceLearner {
     private let policy: SharingPolicy
     /// A recording stays here until its last write has ended.
     private var recordings: [Digest: (id: UInt64, task: Task<Void, Never>)] = [:]
+
+    /// The number of recordings that search for reads. They share the time for it.
+    private var searchers: Int = 0
 
     /// The image of each repository whose trace was stored last.
     private var latest: [String: Digest] = [:]
@@ -103,14 +109,47 @@ final class TraceLearner {
         let id: UInt64 = dependencies.fetchQueue.record(manifest.keys, isPassive: true)
         let previous: Task<Void, Never>? = recordings[manifest.digest]?.task
         previous?.cancel()
+        let pulled: [UInt32] = pulledLayers(of: manifest)
         let task: Task<Void, Never> = Task {
             await previous?.value
             let found: FoundTraces = await lookup.value
-            if found.published == nil { await learn(id, manifest, rules, received: found.learned, exchange) }
+            if found.published == nil {
+                let search = Task { await findReads(in: pulled) }
+                await learn(id, manifest, rules, received: found.learned, isSearched: !pulled.isEmpty, exchange)
+                search.cancel()
+            }
             dependencies.fetchQueue.post(.endRecording(id))
             if recordings[manifest.digest]?.id == id { recordings[manifest.digest] = nil }
         }
         recordings[manifest.digest] = (id, task)
+    }
+
+    /// The handles of the complete layers of an image for containers, whose reads the gate must search for. Layers
+    /// that other images have are left out, since their page cache also shows what those have read.
+    func pulledLayers(of manifest: ResolvedManifest) -> [UInt32] {
+        guard let state = table.states[manifest.digest], state.info.isPartial else { return [] }
+        return state.info.blobs.filter {
+            $0.residentCount == $0.chunkCount && table.states.images(withHandle: $0.handle).count == 1
+        }.map(\.handle)
+    }
+
+    /// Runs until it is cancelled, or a search fails. The reads reach the recording like any others.
+    private func findReads(in layers: [UInt32]) async {
+        guard !layers.isEmpty else { return }
+        searchers += 1
+        defer { searchers -= 1 }
+        var spent: Duration = .zero
+        while (try? await Task.sleep(for: max(Self.storeInterval, spent * Self.searchPause * searchers))) != nil {
+            spent = .zero
+            for layer in layers where !Task.isCancelled {
+                // Its own task, so that the end of the recording does not count as an error.
+                let search = Task { [gate = dependencies.gate] in
+                    await toleratingAbsence("cannot find the reads of a layer") { try await gate.findReads(layer) }
+                }
+                guard let time: Duration = await search.value else { return }
+                spent += time
+            }
+        }
     }
 
     /// Ends a recording. Its reads are kept.
@@ -136,7 +175,7 @@ final class TraceLearner {
 
     private func learn(
         _ id: UInt64, _ manifest: ResolvedManifest, _ rules: LearnedTrace, received: AccessTrace?,
-        _ exchange: MetadataExchange
+        isSearched: Bool, _ exchange: MetadataExchange
     ) async {
         // This node's reads go first, so that they correct a wrong order. The rest of the known trace follows, since
         // reads of complete blobs, and of chunks that were read before, are invisible here.
@@ -159,10 +198,11 @@ final class TraceLearner {
                     stored = trace
                 }
             }
-            if recorded.isComplete { end = min(end, .now + Self.completeTime) }
+            let isSilent: Bool = recorded.isComplete && !isSearched
+            if isSilent { end = min(end, .now + Self.completeTime) }
             if isLast || chunksRead >= LearnedTrace.maxChunks { break }
             // If it is cancelled, the next turn is the last.
-            try? await Task.sleep(for: Self.storeInterval * (recorded.isComplete && chunksRead == 0 ? 4 : 1))
+            try? await Task.sleep(for: Self.storeInterval * (isSilent && chunksRead == 0 ? 4 : 1))
         }
         guard !own.isEmpty, let stored else { return }
         let image: String = "\(manifest.reference)"

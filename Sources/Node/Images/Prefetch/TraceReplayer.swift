@@ -44,7 +44,8 @@ final class TraceReplayer {
     /// Looks for the trace of an image that is about to be mounted; nil when none is wanted.
     func lookForTrace(_ manifest: ResolvedManifest, known: GateProtocol.ImageInfo?) -> TraceLookup? {
         guard isEnabled, !manifest.keys.isEmpty else { return nil }
-        if let known {
+        // A long pull provides its lower layers first, and its containers are still to come.
+        if let known, manifest.request.inheritedLayers == nil || known.blobs.count >= manifest.keys.count {
             // A mounted image has readers already, so a replay has been done or is too late. A complete image needs
             // none.
             if known.mounted || known.blobs.allSatisfy({ $0.residentCount == $0.chunkCount }) { return nil }
@@ -61,7 +62,7 @@ final class TraceReplayer {
 
     /// Fetches the chunks that the trace names, once the trace is here, and learns from the image's readers.
     /// - Parameters:
-    ///   - isComplete: all chunks are resident, so no read will be reported.
+    ///   - isComplete: all chunks are resident, so a learned trace has nothing to fetch.
     ///   - isSpaceLow: a learned trace is not replayed, since it could take the space that readers need.
     func replay(
         _ lookup: TraceLookup, _ manifest: ResolvedManifest, _ blobs: [BlobParts], isComplete: Bool, isSpaceLow: Bool
@@ -69,7 +70,7 @@ final class TraceReplayer {
         stop(manifest.digest)
         let indexes: [ChunkIndex] = blobs.map(\.description.layout.index)
         let rules: LearnedTrace? =
-            isComplete
+            isComplete && learner.pulledLayers(of: manifest).isEmpty
             ? nil
             : (try? manifest.traceBlobs()).map { named in
                 // A manifest that misstates the size of a chunk index must not lead to a chunk that does not exist.
@@ -78,7 +79,7 @@ final class TraceReplayer {
             }
         if let rules { learner.start(manifest, rules, lookup) }
         replays[manifest.digest] = Task {
-            let outcome = await runReplay(lookup, manifest, isSpaceLow ? nil : rules)
+            let outcome = await runReplay(lookup, manifest, isSpaceLow || isComplete ? nil : rules)
             dependencies.metrics.traces.replays[outcome.rawValue].increment()
             // A cancelled replay was already removed from `replays`, and another one may be in its place.
             if !Task.isCancelled { replays[manifest.digest] = nil }

@@ -1,0 +1,54 @@
+import ChunkCore
+import Glibc
+import ImageFormat
+import LinuxSystem
+import Synchronization
+
+/// Reads of a complete layer bypass this process, but leave pages in the cache of its mount:
+/// docs/internals/formats/trace.md, "After a full pull".
+extension GateCore {
+    /// Limit of one search, during which no image is mounted or unmounted.
+    private static let searchMilliseconds: Int = 500
+
+    /// Reports the cached chunks of a layer as first accesses, and returns the reply.
+    func findReads(of open: OpenBlob) -> GateProtocol.Event {
+        // Without the turn, an open file would make an unmount fail.
+        images.turn.withLock { isStopping in
+            guard !isStopping, open.blob.isFullyCached else { return .done() }
+            let start: Monotonic = .now
+            do {
+                // A tree reports its reads itself, and this process must not wait for its own answers.
+                for image in snapshotLayers.mounts.promised(with: open.blob)
+                where !engine.hasFileSystem(of: image.digest) && Mount.isMountPoint(image.mountPath) {
+                    try search(image, for: open, until: start.adding(milliseconds: Self.searchMilliseconds))
+                }
+            } catch { return .refused(EIO, "cannot inspect the page cache: \(error)") }
+            return .done(UInt64(Monotonic.now.milliseconds(since: start)))
+        }
+    }
+
+    private func search(_ image: StoredImage, for open: OpenBlob, until end: Monotonic) throws {
+        let root: File = try Directory.open(image.mountPath)
+        var found: [Int] = []
+        defer { outbox.accesses(found.map { (open.address(of: $0), isMiss: false) }) }
+        func cached(_ path: [UInt8], _ isFile: Bool) throws -> [Range<UInt64>]? {
+            try root.openIfCached(path).map { isFile ? try $0.cachedRanges() : [] }
+        }
+        func note(_ piece: FilePiece) {
+            guard image.blobs.indices.contains(piece.device - 1), image.blobs[piece.device - 1] === open.blob else {
+                return
+            }
+            for chunk in open.blob.boundaries.chunks(covering: piece.deviceOffset..<piece.deviceOffset + piece.count)
+            where open.blob.touched.insert(chunk) {
+                found.append(chunk)
+            }
+        }
+        var failure: (any Error)?
+        try store.records.withBootstrap(of: image) { bootstrap in
+            do { try DataFinder.locate(bootstrap, isOver: { .now > end }, choose: cached, use: note) } catch {
+                failure = error
+            }
+        }
+        if let failure { throw failure }
+    }
+}
