@@ -79,6 +79,20 @@ def test_trace_of_previous_build(scene):
 
 
 @pytest.mark.healthy
+def test_trace_of_previous_build_on_empty_node(scene):
+    """Another repository with the same layer gets none."""
+    first, second, third = scene.nodes
+    base = scene.layer(4 * MEBIBYTE)
+    learn_after_full_pull(scene, first, scene.image("private/built", base))
+    check_replay(second, scene.image("private/built", base, scene.layer()))
+    other, absent = scene.image("private/stranger", base, scene.layer()), 'chunkd_trace_replays_total{outcome="absent"'
+    before = third.metric(absent)
+    third.containerd.pull(other)
+    rig.until(30, "the lookup has ended", lambda: third.metric(absent) > before)
+    assert not (third.state / "agent/content" / f"{other.manifest.removeprefix('sha256:')}.trace").exists()
+
+
+@pytest.mark.healthy
 def test_reason_of_containerd(scene):
     image = scene.image("unpacked/app", scene.layer())
     scene.nodes[0].containerd.pull(image)

@@ -139,9 +139,9 @@ package final class MetadataSharing: Sendable {
     }
 
     /// Notes that an image is on this node, so that its metadata is shared until `withdraw`.
-    func keep(_ manifest: Digest) { state.withLock { _ = $0.kept.insert(manifest) } }
+    package func keep(_ manifest: Digest) { state.withLock { _ = $0.kept.insert(manifest) } }
 
-    func withdraw(_ manifest: Digest) { state.withLock { withdraw(manifest, &$0) } }
+    package func withdraw(_ manifest: Digest) { state.withLock { withdraw(manifest, &$0) } }
 
     private func withdraw(_ manifest: Digest, _ state: inout State) {
         state.kept.remove(manifest)

@@ -244,15 +244,19 @@ final class MetadataExchange: Sendable {
 
     /// The first learned trace of a peer that matches the image. No peer is waited for.
     func learnedTrace(of manifest: ResolvedManifest) async -> AccessTrace? {
-        await cluster.metadata.seekMetadata(.learnedTrace, of: manifest.digest, isFirst: false)
+        await learnedTrace(of: manifest.digest) { Self.matches($0, manifest) }
+    }
+
+    func learnedTrace(of image: Digest, where isUsable: @Sendable (AccessTrace) -> Bool) async -> AccessTrace? {
+        await cluster.metadata.seekMetadata(.learnedTrace, of: image, isFirst: false)
         var search: MetadataSearch = MetadataSearch(
-            cluster.metadata, for: .learnedTrace, of: manifest.digest, limit: LearnedTrace.maxBytes, mayWait: false)
+            cluster.metadata, for: .learnedTrace, of: image, limit: LearnedTrace.maxBytes, mayWait: false)
         while let (peer, bytes) = await search.next() {
             guard let trace = try? AccessTrace(decoding: bytes) else {
-                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
+                cluster.metadata.noteWrongMetadata(of: image, from: peer)
                 continue
             }
-            if Self.matches(trace, manifest) { return trace }
+            if isUsable(trace) { return trace }
         }
         return nil
     }

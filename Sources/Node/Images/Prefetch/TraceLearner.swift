@@ -34,6 +34,7 @@ final class TraceLearner {
     /// Nil without peers.
     private let exchange: MetadataExchange?
     private let policy: SharingPolicy
+    private let builds: TracedBuilds?
     /// A recording stays here until its last write has ended.
     private var recordings: [Digest: (id: UInt64, task: Task<Void, Never>)] = [:]
 
@@ -48,6 +49,7 @@ final class TraceLearner {
         isEnabled: Bool
     ) {
         (self.dependencies, self.table, self.exchange, self.policy) = (dependencies, table, exchange, policy)
+        builds = exchange.map { TracedBuilds(LayerKeys(dependencies, $0.cluster, policy: policy), $0) }
         exchange?.sharesLearnedTraces = isEnabled
     }
 
@@ -73,11 +75,19 @@ final class TraceLearner {
         return trace
     }
 
-    /// The part of the repository's last trace that concerns layers of this image.
+    /// What applies to this image of the repository's last trace on this node, or else on a peer.
     private func carriedOver(to manifest: ResolvedManifest, _ exchange: MetadataExchange) async -> AccessTrace? {
-        guard let previous = latest[manifest.reference.name], let rules = manifest.traceRules,
-            let old = await exchange.storedLearnedTrace(of: previous), let blobs = try? manifest.traceBlobs()
-        else { return nil }
+        if let previous: Digest = latest[manifest.reference.name],
+            let trace = Self.part(of: await exchange.storedLearnedTrace(of: previous), in: manifest)
+        {
+            return trace
+        }
+        return Self.part(of: await builds?.trace(before: manifest), in: manifest)
+    }
+
+    /// The part of another build's trace that concerns layers of this image.
+    private static func part(of old: AccessTrace?, in manifest: ResolvedManifest) -> AccessTrace? {
+        guard let old, let rules = manifest.traceRules, let blobs = try? manifest.traceBlobs() else { return nil }
         return rules.trace(
             of: old.runs.compactMap { run in
                 blobs.firstIndex(of: old.blobs[run.blob]).map { AccessTrace.Run(blob: $0, chunks: run.chunks) }
@@ -101,6 +111,8 @@ final class TraceLearner {
         }
         exchange.announceLearnedTrace(of: manifest)
         if latest[manifest.reference.name] == nil { noteLatest(manifest) }
+        await builds?.offer(manifest)
+        if table.states[manifest.digest] == nil { builds?.withdraw(manifest.digest) }
     }
 
     /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
@@ -161,6 +173,7 @@ final class TraceLearner {
     func finish(_ digest: Digest) async {
         stop(digest)
         await recordings[digest]?.task.value
+        builds?.withdraw(digest)
     }
 
     /// The numbers of the blobs that a mounted image of another repository has too, unless that image is public. The
@@ -195,6 +208,7 @@ final class TraceLearner {
                 own = rules.trace(of: own + recorded.runs.filter { !hidden.contains($0.blob) })?.runs ?? []
                 if let trace = rules.trace(of: own + known), trace != stored {
                     await store(trace, of: manifest, exchange)
+                    if stored == nil { await builds?.offer(manifest) }
                     stored = trace
                 }
             }
