@@ -108,7 +108,7 @@ extension EndToEnd {
         }
 
         @Test(
-            "hydration leaves most of a slow disk's bandwidth",
+            "hydration leaves most of a slow disk's bandwidth to another writer",
             .enabled(if: Directory.exists("/sys/fs/cgroup/blkio"), "the disk is throttled with cgroup v1"))
         func slowDisk() throws {
             let (bandwidth, slow): (Int, LoopFileSystem) = (125_000_000, try LoopFileSystem(.ext4, size: 2 << 30))
@@ -125,6 +125,19 @@ extension EndToEnd {
             let tree = try images.scratch.makeDirectory("large")
             try Command.run("sh", "-c", "yes $(seq 999) | head -c 700M >\(tree)/file")
             try node.build(tree, to: images.reference("large"))
+            let log = try File(path: slow.path + "/neighbor", flags: O_WRONLY | O_CREAT)
+            let isOver = Monitor(false)
+            let neighbor = try LinuxSystem.Thread.start("neighbor") {
+                let record = [UInt8](repeating: 1, count: 1 << 20)
+                while !isOver.withLock({ $0 }), (try? log.writeAll(record, at: 0)) != nil, (try? log.dataSync()) != nil
+                {
+                    usleep(10_000)
+                }
+            }
+            defer {
+                isOver.withLock { $0 = true }
+                neighbor.join()
+            }
             _ = try node.mount(images.reference("large"))
             /// The bytes that were found, which a late check makes more, and the time before that check.
             func wait(forMebibytes count: Int) throws -> (bytes: Int, time: Monotonic) {

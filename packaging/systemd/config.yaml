@@ -89,7 +89,7 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth.
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of a busy disk's bandwidth.
 #   rate: 100MiB/s
 #   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
 #   delay: auto

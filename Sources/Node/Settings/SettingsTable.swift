@@ -109,7 +109,7 @@ package enum SettingsTable {
             .reloaded(),
         .rate(
             "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s",
-            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth."
+            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of a busy disk's bandwidth."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),

@@ -1,6 +1,8 @@
 import AgentTelemetry
 import ChunkCore
 import FetchScheduling
+import Glibc
+import LinuxSystem
 import Telemetry
 
 /// Background fetches, on which no reader is blocked: replay, hydration and prefetch. It decides which chunks they
@@ -21,10 +23,15 @@ struct BulkJobs {
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
     private var hydrationRate: UInt64?
     private var disk = HydrationDiskShare()
+    /// The counters of the disk with the images, in sysfs.
+    private let diskCounters: String?
     private var lastHydrated: ChunkKey?
     private let metrics: AgentMetrics
 
-    init(hydrationRate: UInt64?, metrics: AgentMetrics) {
+    init(hydrationRate: UInt64?, stateDirectory: String? = nil, metrics: AgentMetrics) {
+        diskCounters = stateDirectory.flatMap { try? FileIdentity(path: $0).device }.map {
+            "/sys/dev/block/\($0 >> 8 & 0xFFF):\($0 & 0xFF | $0 >> 12 & 0xF_FF00)/stat"
+        }
         pacer = HydrationPacer(bytesPerSecond: hydrationRate, largestChunk: Limits.maxChunkSize)
         self.hydrationRate = hydrationRate
         self.metrics = metrics
@@ -36,12 +43,20 @@ struct BulkJobs {
     }
 
     /// A hydrated chunk, if it is time to measure the disk by syncing it. Call `endSync` afterwards.
-    mutating func beginSync(now: Duration) -> ChunkKey? { disk.beginSync(now: now) ? lastHydrated : nil }
+    mutating func beginSync(now: Duration) -> ChunkKey? {
+        disk.beginSync(now: now) { [diskCounters] in Self.activity(at: diskCounters) } ? lastHydrated : nil
+    }
+
+    /// Nil for a file system without a block device of its own, such as btrfs.
+    private static func activity(at path: String?) -> DiskActivity? {
+        guard let path, let bytes = try? File(path: path, flags: O_RDONLY).readToEnd(limit: 4096) else { return nil }
+        return DiskActivity(stat: String(decoding: bytes, as: UTF8.self))
+    }
 
     /// - Parameter now: nil if the gate has not answered.
     mutating func endSync(now: Duration?) {
         guard let now else { return disk.cancelSync() }
-        disk.endSync(now: now)
+        disk.endSync(now: now) { [diskCounters] in Self.activity(at: diskCounters) }
         setHydrationRate(hydrationRate)
     }
 
@@ -191,6 +206,7 @@ struct BulkJobs {
             let roundTrip: Int = link.isFar ? link.bandwidthDelayBytes : 0
             bytes = min(
                 bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, roundTripBytes: roundTrip, now: now))
+            if hydrationRate != nil { bytes = min(bytes, disk.room(inFlight: inFlight, roundTripBytes: roundTrip)) }
             guard bytes > 0 else { return nil }
         }
         let next = jobs[number].next(blobTable, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })

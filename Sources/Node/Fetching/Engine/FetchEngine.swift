@@ -19,6 +19,8 @@ package final class FetchEngine {
         /// Nil turns read-ahead off.
         package var readAhead: ReadAheadDetector.Limits?
         package var hydrationRate: UInt64?
+        /// Hydration watches its disk for other users.
+        package var stateDirectory: String?
 
         package init() {}
     }
@@ -70,7 +72,8 @@ package final class FetchEngine {
             arena: arena, limits: settings.slots, decoders: decoders, results: fetchQueue, metrics: metrics,
             logger: logger)
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
-        bulk = BulkJobs(hydrationRate: settings.hydrationRate, metrics: metrics)
+        bulk = BulkJobs(
+            hydrationRate: settings.hydrationRate, stateDirectory: settings.stateDirectory, metrics: metrics)
     }
 
     /// Monotonic time since the engine's start.
