@@ -7,7 +7,7 @@ import Zstandard
 ///
 /// Unchecked: one task uses it, for one call after the other.
 package final class LayerDecoder: @unchecked Sendable {
-    /// Bytes that a decoder which began at a checkpoint may need behind a stop, or behind the end of that checkpoint.
+    /// Bytes that a decoder may need behind a stop, or behind the end of a checkpoint.
     package static let lookahead = SpanReader.lookahead
     /// Limit of bytes of an archive.
     private static let limit: UInt64 = 1 << 40
@@ -16,8 +16,7 @@ package final class LayerDecoder: @unchecked Sendable {
 
     /// The compression that the media type names, until the layer's first bytes have come.
     private var declared: MediaTypes.LayerCompression?
-    private var gzip: GzipReader?
-    private var span: SpanReader?
+    private var gzip: SpanReader?
     private var zstd: StreamDecompressor?
     private var input: [UInt8] = []
     private var taken = 0
@@ -59,7 +58,7 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     private func begin(_ compression: MediaTypes.LayerCompression) throws {
-        gzip = compression == .gzip ? try GzipReader(limit: Self.limit, ignoresTrailingBytes: true) : nil
+        gzip = compression == .gzip ? try SpanReader(from: .start, limit: Self.limit, ignoresTrailingBytes: true) : nil
         zstd = compression == .zstd ? try Self.zstdReader() : nil
     }
 
@@ -86,7 +85,7 @@ package final class LayerDecoder: @unchecked Sendable {
                 output: checkpoint.archive, input: checkpoint.stored, bits: checkpoint.bits,
                 header: headerSize > 0 ? header : nil,
                 window: Array(window.dropFirst(headerSize)))
-            span = try SpanReader(from: point, limit: Self.limit, ignoresTrailingBytes: true)
+            gzip = try SpanReader(from: point, limit: Self.limit, ignoresTrailingBytes: true)
         case .zstd: zstd = try Self.zstdReader()
         }
     }
@@ -125,8 +124,6 @@ package final class LayerDecoder: @unchecked Sendable {
     private func feed(_ bytes: UnsafeRawBufferPointer, _ take: (UnsafeRawBufferPointer) throws -> Void) throws {
         if gzip != nil {
             try gzip?.feed(bytes, take)
-        } else if span != nil {
-            try span?.feed(bytes, take)
         } else if zstd != nil {
             try zstd?.feed(bytes, take)
         } else {

@@ -18,6 +18,15 @@ package struct BlockHeader: Equatable, Sendable {
         self.init(bytes: [isLast ? 1 : 0, low, high, ~low, ~high], bitCount: 40)
     }
 
+    var isLast: Bool { (bytes.first ?? 0) & 1 == 1 }
+
+    /// The length of a stored block, whose header ends with that and its complement. Nil for any other header.
+    var storedCount: Int? {
+        guard (35...42).contains(bitCount), bytes[0] & 6 == 0 else { return nil }
+        let lengths: Int = bytes.reversed().reduce(0) { $0 << 8 | Int($1) } >> (bitCount - 32)
+        return (lengths ^ lengths >> 16) & 0xFFFF == 0xFFFF ? lengths & 0xFFFF : nil
+    }
+
     var isPossible: Bool { bytes.count <= Self.maxBytes && bytes.count == (bitCount + 7) / 8 }
 
     /// Collects the header of a block from a stream.

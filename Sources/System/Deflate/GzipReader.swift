@@ -11,7 +11,8 @@ package struct GzipReader: ~Copyable {
     /// Largest piece of output: 128 KiB. zlib copies up to 32 KiB to its window for each.
     package static let maxPiece = 128 << 10
     /// zlib's numbers for a window of 32 KiB, with a gzip header and trailer or with neither.
-    private static let (wholeMember, blocksAlone): (Int32, Int32) = (15 + 16, -15)
+    static let wholeMember: Int32 = 15 + 16
+    static let blocksAlone: Int32 = -15
 
     /// The part of a member that the next input byte belongs to.
     private enum Part {
@@ -59,7 +60,7 @@ package struct GzipReader: ~Copyable {
     package init(
         from point: InflatePoint? = nil, limit: UInt64, ignoresTrailingBytes: Bool = false
     ) throws(DeflateError) {
-        let point = point ?? InflatePoint(output: 0, input: 0, bits: 0, window: [])
+        let point = point ?? .start
         try point.check(limit: limit)
         stream = try Self.open(at: point)
         self.limit = limit
@@ -226,7 +227,7 @@ package struct GzipReader: ~Copyable {
     }
 
     /// Allocates zlib's stream, which must keep its address, and makes it ready for the bytes behind `point`.
-    private static func open(at point: InflatePoint) throws(DeflateError) -> UnsafeMutablePointer<z_stream> {
+    static func open(at point: InflatePoint) throws(DeflateError) -> UnsafeMutablePointer<z_stream> {
         let stream = UnsafeMutablePointer<z_stream>.allocate(capacity: 1)
         stream.initialize(to: z_stream())
         var status = czlib_inflate_init(stream, point.window.isEmpty ? wholeMember : blocksAlone)
@@ -256,7 +257,7 @@ package struct GzipReader: ~Copyable {
         if bits > 0 { inflatePrime(stream, bits, Int32(header.bytes[whole])) }
     }
 
-    private static func close(_ stream: UnsafeMutablePointer<z_stream>) {
+    static func close(_ stream: UnsafeMutablePointer<z_stream>) {
         inflateEnd(stream)
         stream.deallocate()
     }

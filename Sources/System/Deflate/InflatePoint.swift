@@ -4,6 +4,8 @@
 package struct InflatePoint: Equatable, Sendable {
     /// The most output that a deflate block may refer back to (RFC 1951, 2).
     package static let maxWindow = 32 << 10
+    /// The start of a stream.
+    package static let start = InflatePoint(output: 0, input: 0, bits: 0, window: [])
 
     /// Offset in the output, in bytes.
     package var output: UInt64

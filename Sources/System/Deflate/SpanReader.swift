@@ -1,116 +1,278 @@
 import CIsal
 
-/// Inflates a gzip stream from a point, as `GzipReader` does, but more than twice as fast. It notes no points.
+/// Inflates a gzip stream from its start or from a point. It accepts the same streams as `GzipReader` and is about twice
+/// as fast, but cannot choose the exact offsets of its points.
 ///
-/// ISA-L reads the rest of the member that the point is in. `GzipReader` reads all members from their start, and checks
-/// them. After an error the reader is of no more use. Not thread-safe: each value belongs to one thread.
+/// zlib reads all headers, and ISA-L decodes one block at a time. The CRC-32 and size of every member that is read from
+/// its start are checked. After an error the reader is of no more use. Not thread-safe: each value belongs to one thread.
 package struct SpanReader: ~Copyable {
+    package typealias Sink = (UnsafeRawBufferPointer) throws -> Void
+
     /// Input bytes that this reader may need beyond those that `GzipReader` needs for the same output. ISA-L decodes up
     /// to three codes at once, and waits for the last of them.
     package static let lookahead: UInt64 = 8
-    /// Limit of input bytes per call of ISA-L, whose counters have 32 bits.
+    /// Limit of input bytes per call of a library, whose counters have 32 bits.
     private static let maxInput = 1 << 20
-    /// Size of a member's CRC-32 and length. They cannot be checked, since the member's start was not read.
-    private static let trailerSize = 8
 
-    private let point: InflatePoint
+    /// The part of a member that the next input byte belongs to.
+    private enum Part {
+        /// The point at which the reader begins, within a member.
+        case entry(bits: Int, header: BlockHeader?)
+        case memberHeader(start: UInt64)
+        case blockHeader(BlockHeader.Reading)
+        case codes(BlockHeader)
+        case stored(left: Int)
+        /// The CRC-32 and the size, four bytes each.
+        case trailer(left: Int)
+        /// Bytes behind the last member.
+        case ignored
+    }
+
     private let limit: UInt64
     private let ignoresTrailingBytes: Bool
-    private var buffer: [UInt8] = []
+    private let headers: HeaderReader
+    private let stream: OpaquePointer
+    /// The member's latest output is the first `filled` bytes.
+    private let buffer: UnsafeMutableRawBufferPointer
+    private var filled: Int
+    private var part: Part
+    private var isLastBlock = false
+    /// What the trailer must say; nil if the member's start was not read.
+    private var expected: (crc: UInt32, size: UInt32)?
+    /// Offsets of the next byte in the input and in the output.
+    private var consumed: UInt64
     private var produced: UInt64
-    /// The stream of ISA-L, from the first input byte to the member's last block.
-    private var stream: OpaquePointer?
-    /// Bytes of the trailer that have not come yet; nil before the trailer.
-    private var trailerLeft: Int?
-    /// Reads the members behind the point.
-    private var members: GzipReader?
+    /// The last four input bytes, little-endian.
+    private var lastWord: UInt32 = 0
+
+    private var points: [InflatePoint] = []
+    private var spacing: UInt64 = 0
+    /// Output offset at which a point is due.
+    private var nextPoint: UInt64 = .max
 
     /// Begins at `point`. Refuses output beyond the offset `limit`.
     /// - Parameter ignoresTrailingBytes: as for `GzipReader`.
     package init(from point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool = false) throws(DeflateError) {
         try point.check(limit: limit)
-        members =
-            point.window.isEmpty
-            ? try GzipReader(from: point, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes) : nil
-        self.point = point
+        let headers = try HeaderReader()
+        guard let stream = cisal_create() else { throw DeflateError(.library, "out of memory") }
+        self.headers = headers
+        self.stream = stream
         self.limit = limit
         self.ignoresTrailingBytes = ignoresTrailingBytes
+        buffer = .allocate(byteCount: 2 * GzipReader.maxPiece, alignment: 64)
+        filled = point.window.count
+        part =
+            point.window.isEmpty
+            ? .memberHeader(start: point.input) : .entry(bits: Int(point.bits), header: point.header)
+        consumed = point.firstByte
         produced = point.output
+        buffer.copyBytes(from: point.window)
     }
 
-    deinit { free(UnsafeMutableRawPointer(stream)) }
+    deinit {
+        free(UnsafeMutableRawPointer(stream))
+        buffer.deallocate()
+    }
 
     /// Takes the next input bytes, the first of them from the point's `firstByte`, and hands on their output in pieces
     /// of at most `GzipReader.maxPiece` bytes.
-    package mutating func feed(_ bytes: UnsafeRawBufferPointer, _ take: (UnsafeRawBufferPointer) throws -> Void) throws
+    package mutating func feed(_ bytes: UnsafeRawBufferPointer, _ take: Sink) throws {
+        let start = consumed
+        while consumed - start < bytes.count {
+            let rest = UnsafeRawBufferPointer(rebasing: bytes[Int(consumed - start)...].prefix(Self.maxInput))
+            switch part {
+            case .entry(let bits, let header): try enter(bits: bits, header, rest, take)
+            case .memberHeader(let start): try readMemberHeader(from: start, rest)
+            case .blockHeader(let reading): try readBlockHeader(reading, rest, take)
+            case .codes(let header): try decode(header, rest, take)
+            case .stored(let left): try copy(left, rest, take)
+            case .trailer(let left): try readTrailer(left, rest)
+            case .ignored: return
+            }
+        }
+    }
+
+    /// Begins to note points: one at the start, then one wherever a block or the input of a `feed` ends and at least
+    /// `spacing` bytes of output, and at least one, have passed since the last. Call it before the first `feed`.
+    package mutating func notePoints(every spacing: UInt64) {
+        self.spacing = max(1, spacing)
+        nextPoint = produced
+    }
+
+    /// Returns the points found since the last call. Each holds up to 32 KiB, so call it after every `feed`.
+    package mutating func takePoints() -> [InflatePoint] { exchange(&points, with: []) }
+
+    // MARK: - Members
+
+    private mutating func enter(bits: Int, _ header: BlockHeader?, _ input: UnsafeRawBufferPointer, _ take: Sink) throws
     {
-        var rest = bytes[...]
-        while !rest.isEmpty {
-            if members != nil {
-                try members?.feed(UnsafeRawBufferPointer(rebasing: rest), take)
-                return
-            } else if trailerLeft == 0 {
-                let start = InflatePoint(output: produced, input: 0, bits: 0, window: [])
-                members = try GzipReader(from: start, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes)
-            } else if let left = trailerLeft {
-                trailerLeft = left - min(left, rest.count)
-                rest = rest.dropFirst(left)
-            } else if stream == nil {
-                try begin(sharedByte: point.bits > 0 ? rest.removeFirst() : 0, take)
-            } else {
-                let piece = rest.prefix(Self.maxInput)
-                rest = rest.dropFirst(try inflate(UnsafeRawBufferPointer(rebasing: piece), take))
-            }
+        let rest = consume(bits > 0 ? 1 : 0, of: input)
+        guard let header else { return endBlock(unusedBits: bits) }
+        try beginBlock(header, unusedBits: bits, rest, take)
+    }
+
+    private mutating func readMemberHeader(from start: UInt64, _ input: UnsafeRawBufferPointer) throws {
+        let step = headers.read(input)
+        consume(step.taken, of: input)
+        switch step.outcome {
+        case .incomplete: break
+        case .invalid(let reason):
+            // zlib refuses a wrong magic number as soon as it has both bytes.
+            guard ignoresTrailingBytes, consumed - start <= 2 else { throw damage(reason) }
+            part = .ignored
+        case .complete:
+            filled = 0
+            expected = (crc: 0, size: 0)
+            isLastBlock = false
+            // The point is before the header, so that the member can be checked.
+            if produced >= nextPoint { add(InflatePoint(output: produced, input: start, bits: 0, window: [])) }
+            endBlock(unusedBits: 0)
         }
     }
 
-    /// Lets ISA-L read all that comes before the first whole input byte: the block's header, and the needed bits of the
-    /// byte before.
-    private mutating func begin(sharedByte: UInt8, _ take: (UnsafeRawBufferPointer) throws -> Void) throws {
-        let header = point.header ?? BlockHeader(bytes: [], bitCount: 0)
-        let count = header.bitCount + Int(point.bits)
-        // The bits are moved to the end of their bytes, since stored blocks begin at the bytes of the input.
-        let gap = (8 - count % 8) % 8
-        var bytes = [UInt8](repeating: 0, count: (gap + count) / 8)
-        for bit in 0..<header.bitCount {
-            bytes[(gap + bit) / 8] |= (header.bytes[bit / 8] >> (bit % 8) & 1) << ((gap + bit) % 8)
-        }
-        if point.bits > 0 { bytes[bytes.count - 1] |= sharedByte & (0xFF << (8 - point.bits)) }
-        let first = gap > 0 ? bytes.removeFirst() >> gap : 0
-        stream = cisal_begin(point.window, UInt32(point.window.count), first, Int32(count % 8))
-        guard stream != nil else { throw DeflateError(.library, "out of memory") }
-        buffer = [UInt8](repeating: 0, count: GzipReader.maxPiece)
-        guard !bytes.isEmpty else { return }
-        let used = try bytes.withUnsafeBytes { try inflate($0, take) }
-        guard used == bytes.count else { throw DeflateError(.badPoint, "the stream ends in the header of a point") }
+    private mutating func readTrailer(_ left: Int, _ input: UnsafeRawBufferPointer) throws {
+        consume(1, of: input)
+        part = .trailer(left: left - 1)
+        if left == 5, let expected, lastWord != expected.crc { throw damage("incorrect data check") }
+        guard left == 1 else { return }
+        if let expected, lastWord != expected.size { throw damage("incorrect length check") }
+        headers.beginMember()
+        part = .memberHeader(start: consumed)
     }
 
-    /// Inflates until the input is used up or the member's last block ends. Returns the number of bytes used.
-    private mutating func inflate(
-        _ bytes: UnsafeRawBufferPointer, _ take: (UnsafeRawBufferPointer) throws -> Void
-    ) throws -> Int {
-        var used = 0
+    // MARK: - Blocks
+
+    private mutating func readBlockHeader(_ begun: BlockHeader.Reading, _ input: UnsafeRawBufferPointer, _ take: Sink)
+        throws
+    {
+        let step = headers.read(input)
+        var reading = begun
+        reading.add(input.prefix(step.taken))
+        let rest = consume(step.taken, of: input)
+        switch step.outcome {
+        case .incomplete: part = .blockHeader(reading)
+        case .invalid(let reason): throw damage(reason)
+        case .complete(let unused): try beginBlock(reading.header(unused: unused), unusedBits: unused, rest, take)
+        }
+    }
+
+    private mutating func beginBlock(
+        _ header: BlockHeader, unusedBits: Int, _ input: UnsafeRawBufferPointer, _ take: Sink
+    ) throws {
+        isLastBlock = header.isLast
+        if let count = header.storedCount { return try copy(count, input, take) }
+        guard
+            cisal_begin_block(
+                stream, header.bytes, UInt32(clamping: header.bitCount), window.baseAddress, UInt32(window.count),
+                lastByte >> (8 - unusedBits), Int32(unusedBits))
+        else { throw damage("invalid block header") }
+        part = .codes(header)
+        // Even without further input, since the unused bits may hold codes.
+        try decode(header, input, take)
+    }
+
+    /// Decodes until the input is used up or the block ends.
+    private mutating func decode(_ header: BlockHeader, _ input: UnsafeRawBufferPointer, _ take: Sink) throws {
+        var taken = 0
         while true {
-            let step = buffer.withUnsafeMutableBytes { [stream] out in
-                cisal_inflate(
-                    stream, bytes.baseAddress?.advanced(by: used), UInt32(bytes.count - used), out.baseAddress,
-                    UInt32(out.count))
-            }
+            let room = makeRoom()
+            let step = cisal_inflate(
+                stream, input.baseAddress?.advanced(by: taken), UInt32(input.count - taken), room.baseAddress)
             guard step.status >= 0 else {
-                throw DeflateError(.badStream, "error \(step.status) of ISA-L behind byte \(point.input)")
+                throw DeflateError(.badStream, "invalid code or distance after byte \(consumed)")
             }
-            let (written, before) = (Int(step.written), used)
-            guard UInt64(written) <= limit - produced else { throw DeflateError.tooLong(limit) }
-            produced += UInt64(written)
-            used = bytes.count - Int(step.unread)
-            if written > 0 { try buffer.withUnsafeBytes { try take(UnsafeRawBufferPointer(rebasing: $0[..<written])) } }
+            taken += Int(step.taken)
+            try emit(Int(step.written), take)
+            let unused = Int(step.unused_bits)
             if step.is_finished {
-                // ISA-L may have taken bytes of the trailer from earlier input.
-                trailerLeft = max(0, Self.trailerSize + min(0, used))
-                return max(0, used)
+                // A block that ended in earlier input would have been finished then.
+                guard unused / 8 <= taken else { throw DeflateError(.library, "ISA-L has missed the end of a block") }
+                consume(taken - unused / 8, of: input)
+                return endBlock(unusedBits: unused % 8)
             }
-            if used == bytes.count, written < buffer.count { return used }
-            guard written > 0 || used > before else { throw DeflateError(.library, "ISA-L makes no progress") }
+            if taken == input.count, !step.is_full {
+                consume(taken, of: input)
+                return notePoint(unusedBits: unused, header: header)
+            }
+            guard step.written > 0 || step.taken > 0 else { throw DeflateError(.library, "ISA-L makes no progress") }
         }
+    }
+
+    /// Copies from a stored block, which is smaller than a piece.
+    private mutating func copy(_ left: Int, _ input: UnsafeRawBufferPointer, _ take: Sink) throws {
+        let count = min(left, input.count)
+        makeRoom().copyMemory(from: UnsafeRawBufferPointer(rebasing: input[..<count]))
+        consume(count, of: input)
+        try emit(count, take)
+        guard count < left else { return endBlock(unusedBits: 0) }
+        part = .stored(left: left - count)
+        notePoint(unusedBits: 0, header: BlockHeader(stored: left - count, isLast: isLastBlock))
+    }
+
+    private mutating func endBlock(unusedBits: Int) {
+        if isLastBlock {
+            part = .trailer(left: 8)
+        } else {
+            headers.beginBlock(bits: lastByte >> (8 - unusedBits), count: unusedBits)
+            part = .blockHeader(BlockHeader.Reading(after: lastByte, unused: unusedBits))
+            notePoint(unusedBits: unusedBits, header: nil)
+        }
+    }
+
+    // MARK: - Input and output
+
+    private var lastByte: UInt8 { UInt8(lastWord >> 24) }
+
+    private var window: UnsafeRawBufferPointer {
+        UnsafeRawBufferPointer(rebasing: buffer[max(0, filled - InflatePoint.maxWindow)..<filled])
+    }
+
+    /// Returns the rest.
+    @discardableResult
+    private mutating func consume(_ count: Int, of input: UnsafeRawBufferPointer) -> UnsafeRawBufferPointer {
+        for byte in input[max(0, count - 4)..<count] { lastWord = lastWord >> 8 | UInt32(byte) << 24 }
+        consumed += UInt64(count)
+        return UnsafeRawBufferPointer(rebasing: input[count...])
+    }
+
+    /// The place of the next piece, directly after the window.
+    private mutating func makeRoom() -> UnsafeMutableRawBufferPointer {
+        if filled + GzipReader.maxPiece > buffer.count {
+            buffer.copyMemory(from: window)
+            filled = InflatePoint.maxWindow
+        }
+        return UnsafeMutableRawBufferPointer(rebasing: buffer[filled..<filled + GzipReader.maxPiece])
+    }
+
+    private mutating func emit(_ count: Int, _ take: Sink) throws {
+        guard count > 0 else { return }
+        guard UInt64(count) <= limit - produced else { throw DeflateError.tooLong(limit) }
+        let piece = UnsafeRawBufferPointer(rebasing: buffer[filled..<filled + count])
+        filled += count
+        produced += UInt64(count)
+        if let before = expected {
+            let bytes = piece.baseAddress?.assumingMemoryBound(to: UInt8.self)
+            expected = (crc: crc32_gzip_refl(before.crc, bytes, UInt64(count)), size: before.size &+ UInt32(count))
+        }
+        try take(piece)
+    }
+
+    /// Notes a point if one is due. An empty window would stand for the start of a member.
+    private mutating func notePoint(unusedBits: Int, header: BlockHeader?) {
+        guard produced >= nextPoint, filled > 0 else { return }
+        add(
+            InflatePoint(
+                output: produced, input: consumed - UInt64(unusedBits / 8), bits: UInt8(unusedBits % 8), header: header,
+                window: Array(window)))
+    }
+
+    private mutating func add(_ point: InflatePoint) {
+        points.append(point)
+        nextPoint = produced + min(spacing, .max - produced)
+    }
+
+    private func damage(_ reason: String) -> DeflateError {
+        DeflateError(.badStream, "\(reason) before byte \(consumed)")
     }
 }
