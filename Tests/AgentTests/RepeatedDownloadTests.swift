@@ -64,6 +64,28 @@ import Testing
         }
     }
 
+    @Test(arguments: [true, false]) func theIndexerFollowsAPullAndFetchesNothing(pullGoesOn: Bool) async throws {
+        try await withLayer(of: 5_000_000) { rig, image, layer in
+            let blob: Digest = layer.descriptor.digest
+            let spool = try rig.share(image, in: try File.memory(name: "spool"))
+            let table = try #require(spool.tables[blob])
+            let pull = PieceDownload(
+                table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
+            let arriving = ArrivingLayers([blob: spool])
+            #expect(!arriving.hasBegun(blob, from: image.repository.name))
+            var pulled: [UInt8] = try await pull.bytes(of: 0)
+            #expect(arriving.hasBegun(blob, from: image.repository.name) && !arriving.hasBegun(blob, from: "other"))
+            var uploaded: [UInt8] = []
+            let isComplete: Bool = try await arriving.read(blob) { bytes, offset in
+                uploaded += bytes
+                if offset == 0, pullGoesOn { pulled += try await pull.bytes(of: 1) }
+                arriving.endPull()
+            }
+            #expect(isComplete == pullGoesOn && SHA256.hash(uploaded) == SHA256.hash(pulled))
+            #expect(rig.bytes(from: "registry/\(image.repository.registry)") == UInt64(pulled.count))
+        }
+    }
+
     @Test func downloadsForTheIndexerTakeBackgroundSlots() async throws {
         try await withLayer(of: 1000) { rig, image, layer in
             let pod: PieceSource = rig.source(image.repository)

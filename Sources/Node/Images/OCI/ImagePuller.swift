@@ -88,6 +88,10 @@ struct ImagePuller {
         }
         let (pulls, pieces, unshared) = await share(manifest, missing)
         defer { for pull in pulls { pull.end() } }
+        let arriving = ArrivingLayers(pieces)
+        defer { arriving.endPull() }
+        // Only an image that may be shared has spools.
+        if !pieces.isEmpty, !manifest.isModel { offers?.begin(manifest, during: arriving) }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
         routes.proofLimit = { try await access.proofLimit(of: $0, in: await loader.located(manifest)) }

@@ -51,6 +51,8 @@ package final class IndexOffers: Sendable {
     static let maxAttempts: Int = 4
     /// Limit of images that are offered at once. Further ones are left to later pulls.
     private static let maxOffers: Int = 256
+    /// Least size of a layer that is uploaded during its pull. A smaller one is indexed in about a second.
+    private static let minEarlySize: UInt64 = 32 << 20
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
@@ -58,6 +60,7 @@ package final class IndexOffers: Sendable {
     private let node: ImageDependencies
     /// By manifest digest.
     private let offers: SingleFlight<Digest, Void> = SingleFlight()
+    private let earlyOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// An upgraded node offers all its layers, a few at a time.
@@ -76,6 +79,15 @@ package final class IndexOffers: Sendable {
         }
     }
 
+    /// Begins to upload the large layers of a pull while they arrive. What that leaves undone is left to `begin`.
+    func begin(_ manifest: ResolvedManifest, during pull: ArrivingLayers) {
+        let large: [OCIImage.Layer] = manifest.missingDiffIDs.filter { $0.descriptor.size >= Self.minEarlySize }
+        isStopped.withLock { isStopped in
+            guard !isStopped, !large.isEmpty, offers.running[manifest.digest] == nil else { return }
+            earlyOffers.begin(manifest.digest) { try await self.upload(large, of: manifest, during: pull) }
+        }
+    }
+
     /// Begins to offer each layer of an open image that has a key and no attestation, until it has one or is removed.
     func begin(layersOf manifest: ResolvedManifest, _ copies: LayerCopies) async {
         for layer in manifest.storedLayers where await !copies.hasAttestation(layer.pair) {
@@ -91,9 +103,43 @@ package final class IndexOffers: Sendable {
     package func stop() {
         isStopped.withLock { $0 = true }
         for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }
+        for offer in earlyOffers.running.values { offer.cancel() }
+    }
+
+    /// Offers each layer once, when its first piece has arrived.
+    private func upload(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest, during pull: ArrivingLayers)
+        async throws
+    {
+        let reference: Reference = manifest.reference.byDigest(manifest.digest)
+        var pending: [Digest] = layers.map(\.descriptor.digest)
+        while pull.isPulling, !pending.isEmpty {
+            guard let next = pending.firstIndex(where: { pull.hasBegun($0, from: reference.name) }) else {
+                try await Task.sleep(for: ArrivingLayers.pollInterval)
+                continue
+            }
+            let blob: Digest = pending.remove(at: next)
+            for (image, all) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
+                // The offer names all layers, or the indexer would report the image as indexed.
+                let group: [OCIImage.Layer] = all.filter { manifest.request.scope?.contains($0.diffID) != false }
+                guard let number = group.firstIndex(where: { $0.descriptor.digest == blob }) else { continue }
+                func offer(canUpload: Bool) async throws -> Bool {
+                    let offered: [IndexProtocol.OfferedLayer] = group.indices.map {
+                        IndexProtocol.OfferedLayer(group[$0], proof: nil, canUpload: canUpload && $0 == number)
+                    }
+                    return try await indexer.offer(offered, of: image, named: reference, isOfLayer: false).contains(
+                        .upload)
+                }
+                guard try await offer(canUpload: true) else { continue }
+                let isComplete: Bool = try await pull.read(blob) { try await indexer.upload($0, of: blob, at: $1) }
+                // A further offer gives up the right to upload.
+                if !isComplete { _ = try await offer(canUpload: false) }
+            }
+        }
     }
 
     private func run(_ manifest: ResolvedManifest) async {
+        // An offer would abandon the running upload. If that fails, the offers below repeat it and report their errors.
+        try? await earlyOffers.running[manifest.digest]?.wait()
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         let source: PieceSource = puller.source(reference, for: manifest, peers: nil)
         // Older members find an index only by its image.
