@@ -24,6 +24,8 @@ struct DownloadContext: Sendable {
     var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
     /// The limit of a stored layer's archive, if the image has yet to prove that it has the layer.
     var proofLimit: @Sendable (OCIImage.Layer) async throws -> UInt64? = { _ in nil }
+    /// Gives the gate the layer's lazy index if that has appeared. Returns whether another call may help.
+    var lookForIndex: @Sendable (OCIImage.Layer) async -> Bool = { _ in false }
     /// Called when the gate has a layer, whichever pull has brought it.
     var onArrived: @Sendable (OCIImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
@@ -211,7 +213,7 @@ package struct LayerPuller: Sendable {
                 var download = PieceDownload(table: table, store: shared, source: origins[number])
                 download.source.timeout = number == origins.count - 1 ? Self.timeout : .zero
                 do {
-                    if try await fetch(layer, download, progress) {
+                    if try await fetchUnlessIndexed(layer, download, routes, progress) {
                         await routes.onWritten(layer, download.source.origin, plan)
                     }
                     return
@@ -248,6 +250,24 @@ package struct LayerPuller: Sendable {
         case is TooLong, is WrongStart, is LayerError, is ChunkIndex.Invalid: true
         case let error as AgentError: error.code == .gateRefused && [EINVAL, EIO, EFBIG, EBADMSG].contains(error.errno)
         default: LayerDecoder.isDamage(error)
+        }
+    }
+
+    /// A download that is awaited and has far to go loses its draft when the layer's index appears.
+    private func fetchUnlessIndexed(
+        _ layer: OCIImage.Layer, _ download: PieceDownload, _ routes: DownloadContext,
+        _ progress: @escaping @Sendable (UInt64) -> Void
+    ) async throws -> Bool {
+        let remaining: Monitor<UInt64> = Monitor(layer.descriptor.size)
+        let watch = IndexWatch {
+            guard remaining.withLock({ $0 }) >= IndexWatch.minRemaining else { return false }
+            return download.source.isBackground(layer.diffID) ? true : await routes.lookForIndex(layer)
+        }
+        return try await watch.during {
+            try await fetch(layer, download) { bytes in
+                remaining.withLock { $0 -= min($0, bytes) }
+                progress(bytes)
+            }
         }
     }
 

@@ -94,6 +94,7 @@ struct ImagePuller {
         if !pieces.isEmpty, !manifest.isModel { offers?.begin(manifest, during: arriving) }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
+        routes.lookForIndex = { [indexes] in await indexes.replaceDownload(of: $0, in: manifest) }
         routes.proofLimit = { try await access.proofLimit(of: $0, in: await loader.located(manifest)) }
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in

@@ -101,6 +101,36 @@ struct LazyIndexLoader: Sendable {
         return progress.manifest
     }
 
+    /// Gives the gate a layer that is being downloaded, if the cluster store has its index by now. A peer must have all of
+    /// the layer, or the registry would send the downloaded part again. Returns whether another call may help.
+    func replaceDownload(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async -> Bool {
+        guard layer.mayBeLazy, manifest.fullReasons[layer.diffID] == .noIndex, let key = manifest.layerKeys[layer.pair],
+            let cluster = node.cluster, !cluster.isAlone
+        else { return false }
+        var failures = IndexSources.Failures()
+        guard let source = await sources.indexerSource(ofLayers: [layer], in: manifest, &failures) else {
+            return !failures.isIndexerDown
+        }
+        guard let parts = source.index.layers[layer.diffID], let index = parts.chunks?.digest,
+            layer.mayBeLazy(hasData: true, hasCheckpoints: parts.checkpoints != nil)
+        else { return false }
+        guard await cluster.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.diffID, index: index))]) else {
+            return true
+        }
+        switch await offer(layer, parts, source.reader(parts.parts)) {
+        case .taken(let attestation, isNew: true):
+            var progress = Progress(manifest: await loader.located(manifest))
+            progress.added = [layer.diffID]
+            progress.shared[layer.diffID] = IndexDocument.Layer(layer, parts, attestation: attestation)
+            node.metrics.layers["lazy"].increment()
+            explain(&progress, failures)
+            await keepForPeers(progress)
+        case .failed(let error): ToleratedErrors.note("cannot replace a download with a lazy index", error)
+        case .taken, .untrusted, .tooLarge: break
+        }
+        return false
+    }
+
     /// Looks for the layers that are still missing among those of other images: first among peers, then at the indexer.
     private func findByLayer(_ progress: inout Progress, _ failures: inout IndexSources.Failures) async {
         guard let copies, let keys = progress.keys else { return }

@@ -1,0 +1,40 @@
+import Concurrency
+import LinuxSystem
+import TestSupport
+import Testing
+
+@testable import Images
+
+@Suite("A download looks for its layer's index")
+struct IndexWatchTests {
+    private struct DraftLost: Error {}
+
+    @Test func aDownloadDoesNotWaitForTheNextLook() async throws {
+        let watch = IndexWatch(backoff: Backoff(first: .seconds(60), limit: .seconds(60))) {
+            Issue.record("the download has ended")
+            return false
+        }
+        let isWritten: Bool = try await watch.during { true }
+        #expect(isWritten)
+    }
+
+    @Test func theLookThatEndsADownloadIsCompletedFirst() async {
+        let events: Monitor<[String]> = Monitor([])
+        let watch = IndexWatch(backoff: Backoff(first: .milliseconds(1), limit: .milliseconds(1))) {
+            events.withLock { $0.append($0.isEmpty ? "no index" : "offered") }
+            if events.withLock({ $0.count }) == 1 { return true }
+            _ = await Wait.eventually(.seconds(30)) { events.withLock { $0.contains("lost") } }
+            try? await Task.sleep(for: .milliseconds(20))
+            events.withLock { $0.append(Task.isCancelled ? "cancelled" : "stored") }
+            return false
+        }
+        await #expect(throws: DraftLost.self) {
+            try await watch.during {
+                _ = await Wait.eventually(.seconds(30)) { events.withLock { $0.contains("offered") } }
+                events.withLock { $0.append("lost") }
+                throw DraftLost()
+            }
+        }
+        #expect(events.withLock { $0 } == ["no index", "offered", "lost", "stored"])
+    }
+}
