@@ -234,7 +234,8 @@ let package = Package(
             "Mirror",
             [
                 "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
-                "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging, nioCore,
+                "Images", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging,
+                nioCore,
             ]),
         ours(
             "Issuer",

@@ -41,13 +41,15 @@ struct OCIImage {
     }
 
     static func push(
-        to registry: RegistryFixture, _ name: String, layers: [[UInt8]], credential: RegistryCredential? = nil
+        to registry: RegistryFixture, _ name: String, layers: [[UInt8]], credential: RegistryCredential? = nil,
+        hasDiffIDs: Bool = false
     ) async throws -> OCIImage {
         let client = RegistryClient(
             configuration: RegistryConfiguration(
                 hosts: [registry.host: HostConfiguration(usesPlainHTTP: true, credential: credential)]))
         let repository = try Reference(registry: registry.host, repository: name)
-        let config = #"{"os":"linux","architecture":"amd64","author":"\#(name)"}"#
+        let rootfs: String = hasDiffIDs ? #","rootfs":{"diff_ids":\#(layers.map { "\(SHA256.hash($0))" })}"# : ""
+        let config = #"{"os":"linux","architecture":"amd64","author":"\#(name)"\#(rootfs)}"#
         let blobs = [Array(config.utf8)] + layers
         var descriptors: [Descriptor] = []
         for bytes in blobs {
@@ -82,7 +84,7 @@ final class MirrorRig: Sendable {
         _ host: String, directory: String, quota: UInt64 = 1 << 30, usesNodeCredentials: Bool = false,
         credential: RegistryCredential? = nil, sharing: SharingPolicy = SharingPolicy(),
         peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil,
-        on node: ClusterNode? = nil, limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
+        on node: PullRig? = nil, limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
     ) async throws {
         (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         self.directory = directory
@@ -120,10 +122,17 @@ final class MirrorRig: Sendable {
         settings.registries = [host]
         settings.quotaBytes = quota
         settings.usesNodeCredentials = usesNodeCredentials
+        let engine: DownloadEngine = node?.puller.engine ?? DownloadEngine { false }
+        var exchange: LayerExchange? = node?.exchange
+        if let cluster, let disk {
+            exchange = LayerExchange(
+                cluster: cluster, budget: SpaceBudget(directory: directory), work: disk, logger: logger)
+        }
         endpoint = try MirrorEndpoint(
-            settings, directory: directory, registry: configuration, cluster: node ?? cluster, sharing: sharing,
+            settings, directory: directory, registry: configuration, cluster: node?.cluster ?? cluster,
+            sharing: sharing,
             metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
-            slots: DownloadEngine(hasWaitingReaders: { false }).mirrorSlot, limit: limit)
+            downloader: BlobDownloader(engine: engine, exchange: exchange), limit: limit)
         await endpoint.run()
     }
 

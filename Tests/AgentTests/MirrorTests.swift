@@ -156,10 +156,12 @@ import Testing
                 for _ in 0..<12 { group.addTask { try await rig.blob(1, of: image).body } }
                 for try await body in group { #expect(body == image.blobs[1]) }
             }
-            #expect(rig.bytes(from: "registry") + rig.bytes(from: "cache") >= 5_000_000)
+            #expect(rig.bytes(from: "registry") == 5_000_000)
             let request = "\"GET /v2/app/blobs/\(image.digests[1])"
-            #expect(await registry.hasLogged(request))
-            #expect(registry.log.split(separator: "\n").count { $0.contains(request) } == 1)
+            let isLogged = await Wait.eventually(.seconds(20)) {
+                registry.log.split(separator: "\n").count { $0.contains(request) } == 2
+            }
+            #expect(isLogged, "one request for each piece")
         }
     }
 

@@ -19,7 +19,7 @@ import Testing
 @testable import Mirror
 
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {
-    enum Kind: CaseIterable { case mirror, layerSpool, keptLayer, fileDownload, storedFile }
+    enum Kind: CaseIterable { case mirror, cachedLayer, layerSpool, keptLayer, fileDownload, storedFile }
 
     /// A real provider that has all parts of private content.
     private struct Fixture {
@@ -75,7 +75,7 @@ import Testing
         try await PullTests().with(1, registry, credential: login) { nodes in
             await nodes[0].holdAnnouncements()
             let mirror = try await MirrorRig(
-                registry.host, directory: nodes[0].directory + "/mirror", on: nodes[0].cluster)
+                registry.host, directory: nodes[0].directory + "/mirror", on: nodes[0])
             do { try await check(try await fixture(kind, image, nodes[0], mirror), on: nodes[0].cluster) } catch {
                 Issue.record(error)
             }
@@ -149,9 +149,14 @@ import Testing
         let pieces: [[UInt8]] = [Array(bytes[..<(4 << 20)]), Array(bytes[(4 << 20)...])]
         let file = SharedFile(FileContent(digest: SHA256.hash(bytes), size: UInt64(bytes.count)), key: key)
         switch kind {
-        case .mirror:
+        case .mirror, .cachedLayer:
             try await mirror.pull(image, authorization: MirrorRig.good)
-            return Fixture(expected: image.blobs) {
+            let table: PartTable = node.cluster.partTable
+            for other in table.providers
+            where !(kind == .mirror ? other is MirrorProvider : other is CachedLayerProvider) {
+                table.remove(other.parts.id, of: other.owner)
+            }
+            return Fixture(expected: kind == .mirror ? image.blobs : pieces) {
                 // A blob stays until its last response has released it.
                 _ = await Wait.eventually(.seconds(60)) {
                     _ = await mirror.endpoint.shrinkCache(by: .max, unusedFor: .zero)

@@ -53,7 +53,7 @@ import Testing
         init(_ kind: Kind, _ rig: PullRig, host: String) async throws {
             let limit = Barrier()
             (self.kind, self.rig, self.limit) = (kind, rig, limit)
-            mirror = try await MirrorRig(host, directory: rig.directory + "/mirror", on: rig.cluster) {
+            mirror = try await MirrorRig(host, directory: rig.directory + "/mirror", on: rig) {
                 await limit.admit(UInt64($0), registry: host)
             }
         }
@@ -101,7 +101,7 @@ import Testing
             case .modelFile: await rig.cluster.partTable.join([holder])
             case .mirrorBlob: try await mirror.pull(image)
             }
-            rig.cluster.partTable.intercept { holder.read(kind == .mirrorBlob ? 0 : $1, mayFetch: false, wait: .zero) }
+            rig.cluster.partTable.intercept { holder.read($1, mayFetch: false, wait: .zero) }
             try #require(await PullTests.isKnown(rig, to: asker.rig))
         }
 
@@ -223,7 +223,6 @@ import Testing
             $0.note(.stalled, of: name, in: image.repository.name, now: cluster.view.now)
         }
         #expect(try await node.download(image) { registry.stop() })
-        // The mirror pays for bytes as they arrive, and the others before they request them.
-        if node.kind != .mirrorBlob { #expect(node.registryBytes == Self.size, "the registry is asked first") }
+        #expect(node.registryBytes == Self.size, "the registry is asked first")
     }
 }

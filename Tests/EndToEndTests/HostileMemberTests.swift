@@ -48,11 +48,11 @@ extension EndToEnd {
 
             // Node 1 is in the zone of node 3, and would ask it before node 2 for parts as well.
             try cluster.scenario("hostile-member", "3")
-            // It claims the chunkd image's blob, that image's metadata, and the OCI image.
+            // It claims the chunkd image's blob, that image's metadata, and the OCI image with its layers.
             var claims = 0
             let isBelieved = try Wait.until(.seconds(30)) {
                 claims = try cluster.peer(3, of: 1)?.completeBlobs ?? 0
-                return claims == 3
+                return claims > 3
             }
             #expect(isBelieved, "node 1 knows \(claims) of node 3's claims")
             // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.

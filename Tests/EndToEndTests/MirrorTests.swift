@@ -31,11 +31,18 @@ extension EndToEnd {
             return (cluster, runtimes)
         }
 
-        /// How often the registry has given each blob of a repository, whole or in part.
+        /// How many copies of each blob of a repository the registry has sent, in pieces. Samples round to none.
         private func gets(_ cluster: Cluster, _ image: ContainerImage) throws -> [String: Int] {
             let manifest = try cluster.manifest(of: image.oci)
-            let found = cluster.downloads(of: image.repository).filter { $0.status < 300 && manifest.contains($0.name) }
-            return Dictionary(grouping: found, by: \.name).mapValues(\.count)
+            let found = cluster.downloads(of: image.repository).filter {
+                $0.status < 300 && $0.name.hasPrefix("sha256:") && manifest.contains($0.name)
+            }
+            return try Dictionary(grouping: found, by: \.name).mapValues { requests in
+                let hex = requests[0].name.suffix(64)
+                let path = "\(cluster.directory)/registry/docker/registry/v2/blobs/sha256/\(hex.prefix(2))/\(hex)/data"
+                let size = Int(try File(path: path, flags: O_RDONLY).size())
+                return (requests.reduce(0) { $0 + $1.bytes } + size / 2) / size
+            }
         }
 
         @Test("three nodes that pull one image at the same instant cost the registry about one copy, and run it")

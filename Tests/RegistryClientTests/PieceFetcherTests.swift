@@ -31,7 +31,6 @@ import Testing
     }
 
     private struct Stream: BlobSink {
-        let isRewritable = false
         func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) {}
     }
 
@@ -90,16 +89,15 @@ import Testing
         #expect(error?.code == .localFile)
     }
 
-    @Test(arguments: [true, false])
-    func aCorruptLayerIsDownloadedAgainOnlyIfTheSinkAllowsIt(isRewritable: Bool) async throws {
+    @Test func aCorruptLayerIsDownloadedOnceMore() async throws {
         let hex = image.descriptor.digest.hex
         let path = "\(registry.dataDirectory)/docker/registry/v2/blobs/sha256/\(hex.prefix(2))/\(hex)/data"
         try OpenFile(path, writable: true).flip(at: 5)
-        let sink: any BlobSink = isRewritable ? BlobBuffer(capacity: 0) : Stream()
+        let sink = BlobBuffer(capacity: 0)
         let error = await #expect(throws: RegistryError.self) {
             try await PieceFetcher(client)
                 .fetch(image.descriptor, of: repository, peers: Log(peerDelivers: "last").fetch, into: sink)
         }
-        #expect(error?.code == .digestMismatch && events.results(.range).count == (isRewritable ? 2 : 1))
+        #expect(error?.code == .digestMismatch && events.results(.range).count == 2)
     }
 }

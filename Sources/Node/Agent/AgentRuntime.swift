@@ -164,7 +164,8 @@ package final class AgentRuntime: Sendable {
                 outages: publicManifests.map {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
                 },
-                slots: puller.mirrorSlots, limit: { [fetchQueue] in try await fetchQueue.pay($0) }) : nil
+                downloader: puller.blobDownloader(exchange), limit: { [fetchQueue] in try await fetchQueue.pay($0) })
+            : nil
         images = ImageService(
             dependencies, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,

@@ -11,6 +11,8 @@ final class DownloadEngine: Sendable {
     let flights: SingleFlight<Digest, Void> = SingleFlight(idleTimeout: .seconds(60))
     /// By repository and pair: the downloads that only verify a stored layer.
     let proofs = SingleFlight<String, Void>()
+    /// Nil unless the mirror runs.
+    let localBlobs = Mutex<(any LocalBlobs)?>(nil)
     private let state = Mutex(DownloadQueue())
     private let changes = Signal()
     private let hasWaitingReaders: @Sendable () async -> Bool
@@ -73,9 +75,4 @@ final class DownloadEngine: Sendable {
         state.withLock { change(&$0) }
         changes.wake()
     }
-}
-
-extension LayerPuller {
-    /// The mirror's access to the node's queue.
-    package var mirrorSlots: @Sendable (Digest) -> (@Sendable () -> Void)? { engine.mirrorSlot }
 }

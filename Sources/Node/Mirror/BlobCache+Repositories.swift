@@ -12,13 +12,27 @@ extension BlobCache {
 
     /// Whether a repository is known to have the blob.
     package func isKnown(_ digest: Digest, in repository: String) -> Bool {
+        repositories(of: digest).contains(repository)
+    }
+
+    /// The first repository of this registry for which the blob was downloaded.
+    func origin(of digest: Digest, at registry: String) -> String? {
+        repositories(of: digest).first { $0.hasPrefix(registry + "/") }
+    }
+
+    /// Whether only other registries have served the blob. Any registry can claim to have it.
+    func isForeign(_ digest: Digest, to registry: String) -> Bool {
+        !repositories(of: digest).isEmpty && origin(of: digest, at: registry) == nil
+    }
+
+    private func repositories(of digest: Digest) -> [String] {
         let bytes: [UInt8]? = tolerating("cannot read the repositories of a mirrored blob", mayBeMissing: true) {
             try File(path: repositoriesPath(digest), flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxRepositories)
         }
-        guard let bytes else { return false }
+        guard let bytes else { return [] }
         // A line without an end was not written whole.
         return bytes.split(separator: 0x0A, omittingEmptySubsequences: false).dropLast()
-            .contains { $0.elementsEqual(repository.utf8) }
+            .map { String(decoding: $0, as: UTF8.self) }
     }
 
     /// Notes that a repository has a blob, if the blob is here. The note is not synced: after a power cut the next pull

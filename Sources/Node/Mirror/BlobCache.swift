@@ -37,7 +37,7 @@ package final class BlobCache: Sendable {
 
     /// Limit of small blobs. Every image leaves its config, and the quota alone would keep millions of them.
     package static let maxSmallBlobs: Int = 1024
-    private static let smallSize: UInt64 = 64 << 10
+    static let smallSize: UInt64 = 64 << 10
     /// Limit of the age of the time of use on disk. It is not written at each use, because that changes the file's
     /// stamp.
     private static let touchMilliseconds = 3_600_000
@@ -103,6 +103,8 @@ package final class BlobCache: Sendable {
 
     /// Whether a blob of this size is here. It may be damaged.
     package func has(_ digest: Digest, size: UInt64) -> Bool { state.withLock { $0.entries[digest]?.size == size } }
+
+    func has(_ digest: Digest) -> Bool { state.withLock { $0.entries[digest] != nil } }
 
     func path(_ digest: Digest) -> String { "\(directory)/blobs/\(digest.hex)" }
     func repositoriesPath(_ digest: Digest) -> String { "\(directory)/places/\(digest.hex)" }
@@ -175,6 +177,15 @@ package final class BlobCache: Sendable {
         return lease
     }
 
+    /// A blob's file, for a reader that verifies the bytes itself.
+    func unverifiedFile(_ digest: Digest) -> File? {
+        guard has(digest) else { return nil }
+        do throws(SystemError) { return try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
+            noteUnreadable(digest, error)
+            return nil
+        }
+    }
+
     /// Removes the blob only if its file is lost. A lack of descriptors or memory says nothing about it.
     private func noteUnreadable(_ digest: Digest, _ error: SystemError) {
         if error.errno != ENOENT { ToleratedErrors.note("cannot read a blob of the mirror", error) }
@@ -210,17 +221,18 @@ package final class BlobCache: Sendable {
     package final class Draft: Sendable {
         package let file: File
         package let size: UInt64
-        fileprivate let path: String
+        /// Nil if the blob will not be cached.
+        fileprivate let path: String?
         private let end: @Sendable () -> Void
 
-        fileprivate init(file: File, size: UInt64, path: String, end: @escaping @Sendable () -> Void) {
+        fileprivate init(file: File, size: UInt64, path: String?, end: @escaping @Sendable () -> Void) {
             self.file = file
             self.size = size
             self.path = path
             self.end = end
         }
         deinit {
-            unlink(path)
+            if let path { unlink(path) }
             end()
         }
     }
@@ -243,14 +255,7 @@ package final class BlobCache: Sendable {
             return state.temporaries
         }
         do {
-            // A lazy pull needs its config, also while only peers have it. Written bytes stay reserved, since the
-            // client stores them too.
-            let reservation: SpaceBudget.Reservation
-            do throws(SystemError) { reservation = try budget.reserve(size, isRequired: size <= Self.smallSize) } catch
-            {
-                if error.errno == ENOSPC { throw NoRoom.disk }
-                throw error
-            }
+            let reservation: SpaceBudget.Reservation = try reserve(size)
             let path = "\(directory)/new/\(digest.hex).\(number)"
             let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW)
             return Draft(file: file, size: size, path: path) { [weak self] in
@@ -263,12 +268,33 @@ package final class BlobCache: Sendable {
         }
     }
 
+    /// Begins to write a blob outside the quota. Its file has no name, and ends with its last reader.
+    func beginUncached(size: UInt64) throws -> Draft {
+        let reservation: SpaceBudget.Reservation = try reserve(size)
+        return Draft(file: try File.scratch(in: directory + "/new"), size: size, path: nil) { reservation.release() }
+    }
+
+    /// A lazy pull needs its config, also while only peers have it. Written bytes stay reserved, since the client stores
+    /// them too.
+    private func reserve(_ size: UInt64) throws -> SpaceBudget.Reservation {
+        do throws(SystemError) { return try budget.reserve(size, isRequired: size <= Self.smallSize) } catch {
+            if error.errno == ENOSPC { throw NoRoom.disk }
+            throw error
+        }
+    }
+
     private func unreserve(_ size: UInt64) { state.withLock { $0.reserved -= size } }
 
     /// Takes in a draft. The caller must have hashed its bytes and found that they match the digest.
-    package func commit(_ draft: Draft, _ digest: Digest) throws(SystemError) -> Lease {
+    package func commit(_ draft: Draft, _ digest: Digest, from origin: String? = nil) throws(SystemError) -> Lease {
+        guard let temporary = draft.path else { return Lease(file: draft.file, size: draft.size) {} }
         try draft.file.dataSync()
-        try Directory.rename(draft.path, to: path(digest))
+        if let origin {
+            let position: Int32 = has(digest, size: draft.size) ? O_APPEND : O_TRUNC
+            try File(path: repositoriesPath(digest), flags: O_WRONLY | O_CREAT | position | O_NOFOLLOW, mode: 0o600)
+                .writeAll(Array("\(origin)\n".utf8), at: 0)
+        }
+        try Directory.rename(temporary, to: path(digest))
         let stamp = try? FileStamp(draft.file)
         state.withLock { state in
             state.uses += 1

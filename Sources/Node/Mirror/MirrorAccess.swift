@@ -69,7 +69,8 @@ final class MirrorAccesses: Sendable {
                 kept[oldest] = nil
             }
             let client =
-                isNode ? base : RegistryClient(base, showing: .given(credential, registry: registry))
+                isNode
+                ? base : RegistryClient(base, showing: .given(credential, registry: registry), budget: base.budget)
             let access = MirrorAccess(
                 id: id, client: client, isAnonymous: credential == nil && !isNode, isNode: isNode,
                 credential: credential)

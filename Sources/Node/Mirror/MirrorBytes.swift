@@ -9,31 +9,46 @@ final class MirrorBytes: StreamedBody {
     /// Bytes that are read and sent at once.
     private static let sliceBytes: UInt64 = 256 << 10
 
+    /// Where the byte at an offset is.
+    enum Place: Sendable {
+        /// With the end of the bytes that the file has.
+        case file(File, end: UInt64)
+        case byte(UInt8)
+    }
+
     private let end: UInt64
     private let disk: WorkQueue
-    /// The file with the byte at an offset, and the end of the bytes that it has. Nil when the byte will never come.
-    private let place: @Sendable (UInt64) async -> (file: File, end: UInt64)?
+    /// Nil when the byte will never come.
+    private let place: @Sendable (UInt64) async -> Place?
     private let offset: Mutex<UInt64>
 
-    init(
-        _ range: Range<UInt64>, _ disk: WorkQueue,
-        place: @escaping @Sendable (UInt64) async -> (file: File, end: UInt64)?
-    ) {
+    init(_ range: Range<UInt64>, _ disk: WorkQueue, place: @escaping @Sendable (UInt64) async -> Place?) {
         end = range.upperBound
         self.disk = disk
         self.place = place
         offset = Mutex(range.lowerBound)
     }
 
+    /// Nil unless all of the range can be read. It blocks.
+    static func read(_ range: Range<UInt64>, of file: File) -> [UInt8]? {
+        let bytes: [UInt8]? = tolerating("cannot read a blob of the mirror") {
+            try file.bytes(at: range.lowerBound, count: range.count)
+        }
+        return bytes?.count == range.count ? bytes : nil
+    }
+
     func next() async -> ByteBuffer? {
         let from = offset.withLock { $0 }
-        guard let (file, there) = await place(from), from < there else { return nil }
-        let count = Int(min(Self.sliceBytes, min(there, end) - from))
-        // If the file cannot be read, the connection is cut, and the client goes on at the registry.
-        let read = await disk.run {
-            tolerating("cannot read a blob of the mirror") { try file.bytes(at: from, count: count) }
-        }
-        guard let bytes = read, !bytes.isEmpty else { return nil }
+        guard from < end else { return nil }
+        let read: [UInt8]? =
+            switch await place(from) {
+            case .file(let file, let there):
+                await disk.run { [end] in Self.read(from..<min(from + Self.sliceBytes, there, end), of: file) }
+            case .byte(let byte): [byte]
+            case nil: nil
+            }
+        // Without bytes the connection is cut, and the client goes on at the registry.
+        guard let bytes = read else { return nil }
         offset.withLock { $0 += UInt64(bytes.count) }
         return ByteBuffer(bytes: bytes)
     }

@@ -3,6 +3,8 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import HTTPTransfer
+import Images
 import LinuxSystem
 import Logging
 import OCISpec
@@ -11,7 +13,7 @@ import Synchronization
 import Telemetry
 
 /// Asks the node's `DownloadQueue` for a slot. Returns the call that frees it; nil if the download is refused.
-package typealias MirrorSlots = @Sendable (_ blob: Digest) -> (@Sendable () -> Void)?
+typealias MirrorSlots = @Sendable (_ blob: Digest) -> (@Sendable () -> Void)?
 
 /// The blobs that are being downloaded, each only once, and those that have just failed. Thread-safe.
 final class MirrorDownloads: Sendable {
@@ -19,11 +21,14 @@ final class MirrorDownloads: Sendable {
     enum Refusal: Error {
         case outcome(MirrorMetrics.Outcome)
         case failed(MirrorDownload.Failure)
+        /// The blob is in the cache by now.
+        case cached
 
         var reason: String {
             switch self {
             case .outcome(let outcome): outcome.rawValue
             case .failed(let failure): failure.reason
+            case .cached: MirrorMetrics.Outcome.busy.rawValue
             }
         }
 
@@ -31,7 +36,7 @@ final class MirrorDownloads: Sendable {
         /// a 502 in place of the registry's own error.
         var status: Int {
             switch self {
-            case .outcome, .failed(.missing): 404
+            case .outcome, .cached, .failed(.missing): 404
             case .failed: 502
             }
         }
@@ -41,13 +46,32 @@ final class MirrorDownloads: Sendable {
         let download: MirrorDownload
         let flight: SingleFlight<MirrorDownload, BlobCache.Lease>.Flight
 
-        /// The bytes that may be served from `offset`. Waits for the first of them, and throws if there will be none.
-        func bytes(from offset: UInt64) async throws(MirrorDownload.Failure) -> (file: File, end: UInt64) {
-            if let bytes = await download.partialBytes(from: offset) { return bytes }
+        /// The bytes that may be served from `offset`. Nil if there are none in time. Throws if there will be none.
+        func bytes(from offset: UInt64, within limit: Duration) async throws(MirrorDownload.Failure) -> (
+            file: File, end: UInt64
+        )? {
+            guard await download.wait(for: offset, atMost: limit) else {
+                if Task.isCancelled { throw .stopping }
+                return nil
+            }
+            if let bytes = download.partialBytes { return bytes }
             do { return (try await flight.wait().file, download.blob.size) } catch {
                 throw error as? MirrorDownload.Failure ?? .stopping
             }
         }
+
+        /// Waits for the byte at `offset`. containerd aborts a pull that makes no progress, and a peer's pieces are withheld
+        /// for as long as the whole blob takes. So after `interval` the byte comes from the origin, unless it is the last.
+        func place(
+            of offset: UInt64, interval: Duration = .seconds(10), origin: (UInt64) async -> UInt8?
+        ) async throws(MirrorDownload.Failure) -> MirrorBytes.Place {
+            while true {
+                if let (file, end) = try await bytes(from: offset, within: interval) { return .file(file, end: end) }
+                if offset < download.blob.size - 1, let byte = await origin(offset) { return .byte(byte) }
+            }
+        }
+
+        func isFrom(_ registry: String) -> Bool { download.repository.hasPrefix(registry + "/") }
 
         /// Waits until the blob is verified, if it comes from another repository. That may be another tenant's, whose
         /// wrong bytes would fail the caller's pull, and which may hang.
@@ -59,22 +83,41 @@ final class MirrorDownloads: Sendable {
 
     /// Time for which a failed blob is not tried again. Until then, the registry serves clients better.
     private static let failedFor: Duration = .seconds(30)
+    private static let uncachedFor: Duration = .seconds(60)
     private static let maxFailures: Int = 1024
 
     private let flights: SingleFlight<MirrorDownload, BlobCache.Lease> = SingleFlight()
     /// When each failed blob may be tried again. Its lock also makes looking for a download and starting it one step.
     private let failures: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
+    /// Finished downloads that the cache had no room for.
+    private let uncached: Mutex<[Digest: Running]> = Mutex([:])
+    private let cache: BlobCache
     private let slots: MirrorSlots
 
-    init(slots: @escaping MirrorSlots) { self.slots = slots }
+    init(_ cache: BlobCache, slots: @escaping MirrorSlots) {
+        self.cache = cache
+        self.slots = slots
+    }
 
     func running(_ digest: Digest) -> Running? {
         flights.running.first { $0.key.blob.digest == digest }.map { Running(download: $0.key, flight: $0.value) }
+            ?? uncached.withLock { $0[digest] }
+    }
+
+    /// Keeps a running download's file for a while, since its client may request further ranges.
+    func keepUncached(_ digest: Digest) {
+        let download: Running? = running(digest)
+        uncached.withLock { $0[digest] = download }
+        Task { [weak self] in
+            try? await Task.sleep(for: Self.uncachedFor)
+            self?.uncached.withLock { $0[digest] = nil }
+        }
     }
 
     /// Joins the download of a blob, or starts one that runs `fetch`.
+    /// - Parameter replacesCached: the caller has seen a cached copy, and cannot use it.
     func join(
-        _ blob: Descriptor, of repository: String,
+        _ blob: Descriptor, of repository: String, replacesCached: Bool = false,
         fetch: @escaping @Sendable (MirrorDownload) async throws -> BlobCache.Lease
     ) throws(Refusal) -> Running {
         try failures.withLock { failures throws(Refusal) in
@@ -83,6 +126,8 @@ final class MirrorDownloads: Sendable {
                 guard running.download.blob.size == blob.size else { throw .outcome(.size) }
                 return running
             }
+            // A download commits its blob before it ends, so one of the two checks finds it.
+            if !replacesCached, cache.has(blob.digest, size: blob.size) { throw .cached }
             if let until = failures[blob.digest], .now < until { throw .outcome(.failed) }
             guard let freeSlot = slots(blob.digest) else { throw .outcome(.busy) }
             let download: MirrorDownload = MirrorDownload(blob, repository: repository)
@@ -113,9 +158,10 @@ final class MirrorDownloads: Sendable {
 extension MirrorService {
     /// Joins the download of a blob, or starts one with this access.
     func download(
-        _ blob: Descriptor, _ image: MirrorImageTable.Image?, _ reference: Reference, _ access: MirrorAccess
+        _ blob: Descriptor, _ image: MirrorImageTable.Image?, _ reference: Reference, _ access: MirrorAccess,
+        replacesCached: Bool
     ) throws(MirrorDownloads.Refusal) -> MirrorDownloads.Running {
-        try downloads.join(blob, of: reference.name) { [self] download in
+        try downloads.join(blob, of: reference.name, replacesCached: replacesCached) { [self] download in
             do { return try await fetch(download, image, reference, access) } catch {
                 throw report(error, of: blob.digest, reference, access)
             }
@@ -125,35 +171,40 @@ extension MirrorService {
     private func fetch(
         _ download: MirrorDownload, _ image: MirrorImageTable.Image?, _ reference: Reference, _ access: MirrorAccess
     ) async throws -> BlobCache.Lease {
-        let (blob, cache, disk): (Descriptor, BlobCache, WorkQueue) = (
-            download.blob, dependencies.cache, dependencies.disk
-        )
-        @Sendable func addDraft() async throws {
-            download.add(try await disk.run { try cache.begin(blob.digest, size: blob.size) })
+        let blob: Descriptor = download.blob
+        let cache: BlobCache = dependencies.cache
+        let disk: WorkQueue = dependencies.disk
+        let sharing: BlobDownloader.Sharing? = await sharing(of: blob, in: image, access)
+        let draft: BlobCache.Draft = try await disk.run {
+            do { return try cache.begin(blob.digest, size: blob.size) } catch BlobCache.NoRoom.quota {
+                guard sharing != nil else { throw BlobCache.NoRoom.quota }
+                return try cache.beginUncached(size: blob.size)
+            }
         }
-        try await addDraft()
-        let number: Int? = image?.blobs.firstIndex { $0.digest == blob.digest }
-        let peers: LayerPeers = { [cluster = dependencies.cluster, id = image?.id] timeout, isLastResort in
-            guard let cluster, let id, let number, let part = cluster.partTable.part(number, of: id) else { return nil }
-            // Clients may be reading the registry's bytes in the first file.
-            if isLastResort { try await addDraft() }
-            return try await cluster.transfers.fetch(
-                part, of: reference.name, into: download.draft.file, within: timeout, isLastResort: isLastResort)
-        }
-        let syncs = Task { try await download.syncAlong(on: disk) }
+        let file: File = draft.file
+        let syncs = Task { try await download.syncAlong(file, on: disk) }
         defer { syncs.cancel() }
-        let peer: NodeName? = try await PieceFetcher(access.client, meter: dependencies.limit)
-            .fetch(blob, of: reference, peers: peers, into: download)
+        var fetcher = PieceFetcher(access.client, meter: dependencies.meter)
+        // A config must not wait behind the pieces of other images.
+        if blob.size <= LayerPieces.size { fetcher.priority = .onDemand }
+        try await dependencies.downloader.download(
+            blob, of: reference, sharing: sharing, with: fetcher, on: disk,
+            onSent: { [sent = dependencies.mirrorMetrics.sentToPeers] in sent.increment(by: $0) },
+            into: { try download.write($0, at: $1, to: file, isFromOrigin: $2) })
         syncs.cancel()
         // The kernel reports a failed write only once.
         try await syncs.value
-        let lease: BlobCache.Lease = try await disk.run { try cache.commit(download.draft, blob.digest) }
-        let source: String = peer == nil ? "registry" : "peer"
-        dependencies.mirrorMetrics.bytes[source].increment(by: blob.size)
-        dependencies.metrics.downloadedBytes[source].increment(by: blob.size)
+        let lease: BlobCache.Lease = try await disk.run { try cache.commit(draft, blob.digest, from: reference.name) }
         dependencies.metrics.plainPullBytes.increment(by: blob.size)
         dependencies.mirrorMetrics.cacheBytes.set(cache.bytes)
         await note(blob.digest, in: reference)
+        if !cache.has(blob.digest, size: blob.size) {
+            downloads.keepUncached(blob.digest)
+        } else if case .pieces(let unit) = sharing, unit.isOfLayer {
+            share(unit)
+            dependencies.downloader.release(unit)
+        }
+        if let id = image?.id { await shareLayers(of: id) }
         return lease
     }
 

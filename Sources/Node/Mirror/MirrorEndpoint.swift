@@ -4,6 +4,7 @@ import Concurrency
 import ControlAPI
 import HTTPServing
 import HTTPTransfer
+import Images
 import LinuxSystem
 import Logging
 import OCISpec
@@ -35,23 +36,30 @@ package final class MirrorEndpoint: Sendable {
         registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
         mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil,
-        slots: @escaping MirrorSlots, limit: @escaping @Sendable (Int) async throws -> Void
+        downloader: BlobDownloader, limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
-        registry = RegistryClient(configuration: Self.impatient(configuration), observer: metrics.observe)
+        registry = RegistryClient(
+            configuration: Self.impatient(configuration), budget: budget, observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
         let cache = try BlobCache(directory: directory, quota: settings.quotaBytes, budget: budget) { _ in
             mirrorMetrics.evicted.increment()
         }
         let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
         // A peer's blob is served only once it is complete, so delaying it would leave containerd without progress.
-        let meter = DownloadMeter(admit: { if $1 != nil { try await limit(Int($0)) } }, record: { _, _, _ in })
+        let meter = DownloadMeter(
+            admit: { if $1 != nil { try await limit(Int($0)) } },
+            record: { bytes, registry, _ in
+                let source: String = registry == nil ? "peer" : "registry"
+                mirrorMetrics.bytes[source].increment(by: bytes)
+                metrics.downloadedBytes[source].increment(by: bytes)
+            })
         service = MirrorService(
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
-                sharing: sharing, slots: slots, limit: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
+                sharing: sharing, downloader: downloader, meter: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))
         limitRegistries(configuration)
     }
@@ -104,6 +112,7 @@ package final class MirrorEndpoint: Sendable {
     /// Serves until `stop`. The cluster must be running.
     /// - Parameter waitsForImages: whether to return only once the images of an earlier process are shared again.
     package func run(waitsForImages: Bool = true, onShortage: @escaping @Sendable () -> Void = {}) async {
+        dependencies.downloader.offerToPulls(service)
         let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
@@ -132,6 +141,7 @@ package final class MirrorEndpoint: Sendable {
         reviewing?.cancel()
         await reviewing?.value
         service.pullObserver.withLock { $0 = nil }
+        dependencies.downloader.offerToPulls(nil)
         service.isStopped.store(true, ordering: .relaxed)
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }

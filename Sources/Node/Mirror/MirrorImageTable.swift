@@ -1,4 +1,5 @@
 import ChunkCore
+import Integrity
 import OCISpec
 
 /// The OCI images that the mirror knows, and the repositories from which each client has proved that it may pull.
@@ -13,6 +14,10 @@ struct MirrorImageTable {
         let blobs: [Descriptor]
         /// Its name among peers; nil when it is not shared.
         let id: WireID?
+        /// Nil for a public image.
+        let key: ManifestKey?
+        /// As the manifest lists them.
+        let layers: [Descriptor]
         /// The access that got its manifest, and the time until which that counts. Nil when the manifest came before a
         /// restart.
         fileprivate let access: (MirrorAccess, until: Duration)?
@@ -50,13 +55,13 @@ struct MirrorImageTable {
     /// images that were forgotten to make room, or because they had another name among peers.
     mutating func note(
         _ manifest: Digest, _ blobs: [Descriptor], of repository: Reference, id: WireID?, by access: MirrorAccess?,
-        now: Duration
+        key: ManifestKey? = nil, layers: [Descriptor] = [], now: Duration
     ) -> [Image] {
         var forgotten: [Image] = []
         // With another key, the image is a different one to peers.
         if let old = images[manifest], old.id != id { forgotten.append(old) }
         images[manifest] = Image(
-            manifest: manifest, repository: repository, blobs: blobs, id: id,
+            manifest: manifest, repository: repository, blobs: blobs, id: id, key: key, layers: layers,
             access: access.map { ($0, now + Self.trusted) },
             lastUsed: now)
         while images.count > Self.maxImages,

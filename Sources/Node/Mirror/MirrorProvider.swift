@@ -6,7 +6,8 @@ import OCISpec
 import Synchronization
 import Telemetry
 
-/// Serves peers the blobs of one image from the mirror's cache: docs/internals/formats/mirror.md, "Among peers".
+/// Serves peers the blobs of one image whole, from the mirror's cache: docs/internals/formats/mirror.md, "Among peers".
+/// Only releases up to 0.3.0 request a blob of several pieces this way.
 struct MirrorProvider: PartProvider {
     let parts: PartSet
     private let blobs: [Descriptor]
@@ -22,7 +23,6 @@ struct MirrorProvider: PartProvider {
     }
 
     var owner: AnyObject { cache }
-    private var running: MirrorService? { service.flatMap { $0.isStopped.load(ordering: .relaxed) ? nil : $0 } }
 
     var residency: PartResidency {
         var residency = PartResidency(.active, count: blobs.count)
@@ -33,12 +33,12 @@ struct MirrorProvider: PartProvider {
     }
 
     func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
-        await running?.whole(blobs[number], of: parts.id, mayFetch: mayFetch, wait: wait) ?? .absent
+        await service?.ifRunning?.whole(blobs[number], of: parts.id, mayFetch: mayFetch, wait: wait) ?? .absent
     }
 
     /// Opening hashes the blob, and removes it if it is damaged.
     func handleComplaint(about number: Int, from peer: NodeName) async {
-        _ = await running?.open(blobs[number].digest, size: blobs[number].size, trust: .zero)
+        _ = await service?.ifRunning?.open(blobs[number].digest, size: blobs[number].size, trust: .zero)
     }
 }
 
@@ -46,18 +46,28 @@ extension MirrorService {
     /// Bytes that were hashed within this time are given to peers without another check, since peers hash them anyway.
     static let peerTrust = Duration.seconds(600)
 
+    var ifRunning: MirrorService? { isStopped.load(ordering: .relaxed) ? nil : self }
+
     fileprivate func whole(_ blob: Descriptor, of id: WireID, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         guard let image = imageTable.withLock({ $0.image(named: id) }) else { return .absent }
-        let isHere = dependencies.cache.has(blob.digest, size: blob.size) || downloads.running(blob.digest) != nil
-        if isHere, !(await isOf(image.repository, blob.digest, image.access(now: now))) { return .absent }
-        if let lease = await open(blob.digest, size: blob.size, trust: Self.peerTrust) { return here(lease) }
+        let isCached: Bool = dependencies.cache.has(blob.digest, size: blob.size)
+        if isCached, await !isForeign(blob.digest, to: image.repository) {
+            guard await isOf(image.repository, blob.digest, image.access(now: now)) else { return .absent }
+            if let lease = await open(blob.digest, size: blob.size, trust: Self.peerTrust) { return here(lease) }
+        }
         var running: MirrorDownloads.Running? = downloads.running(blob.digest)
         // `mayFetch` is true for a node that rendezvous hashing places below this one. The download uses the access
         // that pulled the image's manifest here. If it is refused, the peer asks the next node, or the registry.
         if running == nil, mayFetch, !Task.isCancelled, let access = image.access(now: now) {
-            running = try? download(blob, image, image.repository, access)
+            do throws(MirrorDownloads.Refusal) {
+                running = try download(blob, image, image.repository, access, replacesCached: isCached)
+            } catch {
+                if case .cached = error { return .coming }
+            }
         }
-        guard let running, running.download.blob.size == blob.size else { return .absent }
+        guard let running, running.download.blob.size == blob.size, running.isFrom(image.repository.registry),
+            await isOf(image.repository, blob.digest, image.access(now: now))
+        else { return .absent }
         do { return try await running.flight.wait(atMost: wait).map(here) ?? .coming } catch {
             return error is CancellationError ? .coming : .absent
         }

@@ -60,10 +60,13 @@ extension MirrorService {
         let image = MirrorProvider(digest, blobs, key: sharing.key, of: self)
         let isNew = imageTable.withLock { imageTable in
             guard !imageTable.has(digest) else { return false }
-            _ = imageTable.note(digest, blobs, of: reference.byDigest(digest), id: image.parts.id, by: nil, now: now)
+            _ = imageTable.note(
+                digest, blobs, of: reference.byDigest(digest), id: image.parts.id, by: nil, key: sharing.key,
+                layers: manifest.layers, now: now)
             return true
         }
         if isNew { cluster.partTable.add(image) }
+        await shareLayers(of: image.parts.id)
         return nil
     }
 
@@ -72,7 +75,10 @@ extension MirrorService {
     func note(_ blob: Digest, in repository: Reference) async {
         imageTable.withLock { $0.note(blob, in: repository) }
         guard dependencies.cluster != nil else { return }
-        await write { [cache = dependencies.cache] in try cache.note(blob, in: repository.name) }
+        await write { [cache = dependencies.cache] in
+            guard cache.has(blob), !cache.isForeign(blob, to: repository.registry) else { return }
+            try cache.note(blob, in: repository.name)
+        }
     }
 
     /// Remembers a shared image over restarts.

@@ -3,6 +3,8 @@ import ChunkCore
 import Cluster
 import Concurrency
 import HTTPServing
+import HTTPTransfer
+import Images
 import Integrity
 import Logging
 import OCISpec
@@ -24,8 +26,8 @@ final class MirrorService: HTTPResponder {
         let disk: WorkQueue
         let cluster: ClusterNode?
         let sharing: SharingPolicy
-        let slots: MirrorSlots
-        let limit: DownloadMeter
+        let downloader: BlobDownloader
+        let meter: DownloadMeter
         let metrics: AgentMetrics
         let mirrorMetrics: MirrorMetrics
         let logger: Logger
@@ -45,6 +47,8 @@ final class MirrorService: HTTPResponder {
     let reviewing: Mutex<Task<Void, Never>?> = Mutex(nil)
     /// The answer to a pull's request waits for this.
     let pullObserver: Mutex<PullObserver?> = Mutex(nil)
+    /// Held while cached layers are announced.
+    let announcing = Mutex(())
     let isStopped = Atomic(false)
     /// Blobs that are being hashed.
     private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
@@ -52,7 +56,7 @@ final class MirrorService: HTTPResponder {
 
     init(_ dependencies: Dependencies) {
         self.dependencies = dependencies
-        downloads = MirrorDownloads(slots: dependencies.slots)
+        downloads = MirrorDownloads(dependencies.cache, slots: dependencies.downloader.slot)
         dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
     }
 
@@ -157,14 +161,18 @@ final class MirrorService: HTTPResponder {
         let image: MirrorProvider? =
             dependencies.cluster == nil ? nil : sharing.map { MirrorProvider(digest, blobs, key: $0.key, of: self) }
         let forgotten = imageTable.withLock {
-            $0.note(digest, blobs, of: reference, id: image?.parts.id, by: access, now: now)
+            $0.note(
+                digest, blobs, of: reference, id: image?.parts.id, by: access, key: sharing?.key,
+                layers: manifest.layers, now: now)
         }
         for old in forgotten {
             if let id = old.id { dependencies.cluster?.partTable.remove(id, of: dependencies.cache) }
+            dependencies.cluster?.partTable.remove(.layers(old.manifest, key: old.key), of: dependencies.cache)
             await forget(old.manifest)
         }
         guard let image else { return }
         await remember(image.parts, found.bytes, of: reference)
+        await shareLayers(of: image.parts.id)
         await dependencies.cluster?.partTable.join([image])
     }
 
@@ -267,26 +275,57 @@ final class MirrorService: HTTPResponder {
         _ access: MirrorAccess
     ) async throws(MirrorDownloads.Refusal) -> MirrorBytes {
         let disk = dependencies.disk
-        if dependencies.cache.has(digest, size: size) {
+        let isCached: Bool = dependencies.cache.has(digest, size: size)
+        if isCached, await !isForeign(digest, to: reference) {
             guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
             if let lease = await open(digest, size: size, trust: Self.diskTrust) {
                 dependencies.mirrorMetrics.bytes["cache"].increment(by: UInt64(range.count))
-                return MirrorBytes(range, disk) { _ in (lease.file, size) }
+                return MirrorBytes(range, disk) { _ in .file(lease.file, end: size) }
             }
         }
         // A request that was cancelled while the blob was being hashed must not download it again.
         if Task.isCancelled { throw .failed(.stopping) }
         let blob: Descriptor = Descriptor(mediaType: "", digest: digest, size: size)
-        let running: MirrorDownloads.Running = try download(blob, image, reference, access)
+        let running: MirrorDownloads.Running
+        do throws(MirrorDownloads.Refusal) {
+            running = try download(blob, image, reference, access, replacesCached: isCached)
+        } catch {
+            guard case .cached = error else { throw error }
+            return try await body(digest, size, range, image, reference, access)
+        }
         guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
+        guard running.isFrom(reference.registry) else { throw .outcome(.busy) }
         try await running.awaitUse(by: reference.name)
-        do throws(MirrorDownload.Failure) { _ = try await running.bytes(from: range.lowerBound) } catch {
+        let origin: @Sendable (UInt64) async -> UInt8? = { await Self.byte(at: $0, of: digest, reference, access) }
+        let first: MirrorBytes.Place
+        do throws(MirrorDownload.Failure) {
+            first = try await running.place(of: range.lowerBound, origin: origin)
+        } catch {
             throw .failed(error)
         }
         return MirrorBytes(range, disk) { offset in
             // The reason of a failure was counted and logged by the download.
-            try? await running.bytes(from: offset)
+            offset == range.lowerBound ? first : try? await running.place(of: offset, origin: origin)
         }
+    }
+
+    /// Nil if the registry does not send it soon. The download may still succeed with peers.
+    private static func byte(at offset: UInt64, of blob: Digest, _ repository: Reference, _ access: MirrorAccess) async
+        -> UInt8?
+    {
+        if offset > LayerPieces.size, access.client.ignoresRanges(repository.registry) { return nil }
+        let buffer = BlobBuffer(capacity: 1)
+        _ = try? await withTimeout(.seconds(5)) {
+            try await access.client.blobRange(blob, of: repository, range: offset..<offset + 1) { bytes in
+                buffer.writeAll(bytes, at: 0)
+                return .continue
+            }
+        }
+        return buffer.bytes.first
+    }
+
+    func isForeign(_ digest: Digest, to repository: Reference) async -> Bool {
+        await dependencies.disk.run { [cache = dependencies.cache] in cache.isForeign(digest, to: repository.registry) }
     }
 
     /// Whether a blob that is here, or on its way, belongs to this repository.

@@ -14,27 +14,40 @@ import Synchronization
 /// docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
 package final class LayerExchange: Sendable {
     /// Layers whose pieces peers find under one id: a single one with its key, or all of an image.
-    struct Unit {
+    package struct Unit: Sendable {
         /// The name of the layer's key, or the manifest's digest.
-        let name: Digest
+        package let name: Digest
         /// Nil for a public image.
-        let key: ManifestKey?
-        let layers: [Descriptor]
+        package let key: ManifestKey?
+        package let layers: [Descriptor]
         /// Those of the layers that are pulled.
-        let missing: [Digest]
-        var isOfLayer: Bool = false
+        package let missing: [Digest]
+        package let isOfLayer: Bool
+
+        package init(name: Digest, key: ManifestKey?, layers: [Descriptor], missing: [Digest], isOfLayer: Bool = false)
+        {
+            self.name = name
+            self.key = key
+            self.layers = layers
+            self.missing = missing
+            self.isOfLayer = isOfLayer
+        }
+
+        package init(_ layer: Descriptor, key: LayerKey) {
+            self.init(name: key.name, key: key.key, layers: [layer], missing: [layer.digest], isOfLayer: true)
+        }
     }
 
     /// Bytes on the disk above which finished pulls make room for a new one.
     private static let maxBytes: UInt64 = 16 << 30
     /// Limit of a unit's size. It bounds the table of pieces for a size that a manifest merely claims.
-    static let maxUnitBytes: UInt64 = 256 << 30
+    package static let maxUnitBytes: UInt64 = 256 << 30
     /// Limit of units that are kept after their pull. Each has an open file.
     static let maxKept: Int = 64
     /// Time for which pieces are kept after their last use.
     private static let keptFor = Duration.seconds(600)
 
-    private let cluster: ClusterNode
+    let cluster: ClusterNode
     private let work: WorkQueue
     private let budget: SpaceBudget
     private let logger: Logger
@@ -55,15 +68,18 @@ package final class LayerExchange: Sendable {
         self.keepsAll = keepsAll
     }
 
+    var keepsPieces: Bool { keepsAll || !cluster.isAlone }
+
     /// Tells peers that this node pulls these layers. Returns once others that pull them are known. The caller ends each
     /// of the pulls.
     /// - Parameter source: for the pieces that peers request.
     /// - Returns: the pull of each unit that has one, and why layers without one, or all, do without peers.
     func join(_ units: [Unit], from source: PieceSource) async -> (pulls: [LayerSpool?], reason: UnsharedReason?) {
         // A single piece comes from the registry sooner than peers are found. A cluster that indexes every pull shares it
-        // anyway, since its purpose is one copy per image.
+        // anyway, since its purpose is one copy per image. So does the mirror, which joins with each layer separately.
         let isLarge: Bool = units.flatMap(Self.sizes).reduce(0) { $0 + LayerPieces.count(in: $1) } > 1
-        let reason: UnsharedReason? = cluster.isAlone ? .noPeers : isLarge || keepsAll ? nil : .smallPull
+        let reason: UnsharedReason? =
+            cluster.isAlone ? .noPeers : isLarge || keepsAll || source.isForMirror ? nil : .smallPull
         guard reason == nil || keepsAll else { return (units.map { _ in nil }, reason) }
         var found: [LayerSpool?] = []
         for unit in units {
@@ -132,11 +148,17 @@ package final class LayerExchange: Sendable {
 
     /// Forgets images that are not being pulled, because their space is needed. False when there are none.
     @discardableResult
-    func dropUnused(for age: Duration = .zero) -> Bool { drop { $0 + age <= .now } }
+    func dropUnused(for age: Duration = .zero) -> Bool { drop { _, since in since + age <= .now } }
 
-    private func drop(_ isOver: (_ unusedSince: ContinuousClock.Instant) -> Bool) -> Bool {
+    /// Forgets a unit that the mirror began, unless a pull is using it.
+    func dropMirrored(_ unit: Unit) {
+        let id: WireID = .layers(unit.name, key: unit.key)
+        _ = drop { pull, _ in pull.parts.id == id && pull.source.isForMirror }
+    }
+
+    private func drop(_ isOver: (LayerSpool, _ unusedSince: ContinuousClock.Instant) -> Bool) -> Bool {
         let dropped = pulls.withLock { pulls in
-            let dropped = pulls.filter { $0.value.unusedSince.map(isOver) ?? false }
+            let dropped = pulls.filter { _, pull in pull.unusedSince.map { isOver(pull, $0) } ?? false }
             for id in dropped.keys { pulls[id] = nil }
             return dropped
         }
@@ -148,6 +170,6 @@ package final class LayerExchange: Sendable {
     func dropExpired() {
         let uses: [ContinuousClock.Instant] = pulls.withLock { $0.values.compactMap(\.unusedSince) }.sorted()
         let lastSurplus: ContinuousClock.Instant? = uses.dropLast(Self.maxKept).last
-        _ = drop { since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
+        _ = drop { _, since in since + Self.keptFor <= .now || lastSurplus.map { since <= $0 } == true }
     }
 }

@@ -6,6 +6,7 @@ import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
+import Synchronization
 
 /// Where, and under which rules, one pull gets its pieces.
 struct PieceSource: Sendable {
@@ -25,6 +26,9 @@ struct PieceSource: Sendable {
     /// Whether a piece of a large blob of this pull has arrived.
     let hasBegun: Monitor<Bool> = Monitor(false)
     var isForOthers: Bool = false
+    var isForMirror: Bool = false
+    /// Gets the size of each piece that was sent to a peer.
+    var onSent: (@Sendable (UInt64) -> Void)?
 
     /// This source for the pieces that only peers or the indexer need.
     var forOthers: PieceSource {
@@ -101,7 +105,10 @@ struct PieceDownload: Sendable {
     }
 
     /// The piece's bytes. Unless the store has them, they are fetched again the next time.
-    func bytes(of number: Int) async throws -> [UInt8] {
+    func bytes(of number: Int) async throws -> [UInt8] { try await piece(number).bytes }
+
+    /// The same, with the repository that sent them to this node.
+    func piece(_ number: Int) async throws -> (bytes: [UInt8], repository: String?) {
         while true {
             let location: PieceTable.Location = try await self.place(of: number)
             guard location.offset != nil || table.move(number, from: location.file, to: nil) else { continue }
@@ -112,7 +119,7 @@ struct PieceDownload: Sendable {
                 table.move(number, from: location.file, to: nil)
                 continue
             }
-            return bytes
+            return (bytes, location.repository)
         }
     }
 
@@ -214,7 +221,11 @@ struct PieceDownload: Sendable {
             var flight: Flight? = table.flights.running[number]
             let isAtOrigin: Bool = table.isAtOrigin(number)
             if store?.isLost == true { return .absent }
-            if let location = table.lend(number) { return .here(location.file, from: location.offset ?? 0) { _ in } }
+            if let location = table.lend(number) {
+                return .here(location.file, from: location.offset ?? 0) { isSent in
+                    if isSent { source.onSent?(UInt64(table.range(of: number).count)) }
+                }
+            }
             if flight == nil, mayFetch, !hasWaited, let relays {
                 flight = relay(number, relays)
                 if flight == nil { return .coming }
@@ -245,20 +256,36 @@ struct PieceDownload: Sendable {
         defer { table.note(number, isAtOrigin: false) }
         // The bytes go to memory first, so that a slow disk does not block a transfer thread.
         let buffer: File = try table.emptyBuffer()
-        let sender: NodeName? = try await source.fetcher.fetch(
-            table.blob, piece: table.range(of: number), of: source.origin,
-            bypassingCaches: attempt.route == .pastCaches,
-            isAwaited: source.isAwaited(digest),
-            peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
-        source.stalls.note(source.origin.name, isFromPeer: sender != nil)
+        let sender: NodeName? = try await receive(attempt, into: buffer)
         let memory = PieceTable.Location(file: buffer, offset: nil)
         let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
         let kept: PieceTable.Location? = await store?.keep(
             number, of: digest, from: buffer, isRequested: table.isRequested(number))
         if kept != nil { table.recycle(buffer, of: number) }
-        if table.finish(attempt, at: kept ?? memory, from: sender, hash: hash) {
+        var location: PieceTable.Location = kept ?? memory
+        if sender == nil { location.repository = source.origin.name }
+        if table.finish(attempt, at: location, from: sender, hash: hash) {
             store?.note(number, of: digest, isHere: true)
         }
+    }
+
+    /// Returns the peer that sent the piece, if one did.
+    private func receive(_ attempt: PieceTable.Attempt, into buffer: File) async throws -> NodeName? {
+        let range: Range<UInt64> = table.range(of: attempt.number)
+        // With a store, the mirror's download may be waiting for this very fetch.
+        if attempt.route == .peers, !source.isForMirror, let local = source.engine.localBlobs.withLock({ $0 }),
+            let bytes = await local.piece(
+                range, of: table.blob, in: source.origin, mayWait: store == nil, fetcher: source.fetcher)
+        {
+            try await source.work.run { try buffer.writeAll(bytes, at: 0) }
+            return nil
+        }
+        let sender: NodeName? = try await source.fetcher.fetch(
+            table.blob, piece: range, of: source.origin, bypassingCaches: attempt.route == .pastCaches,
+            isAwaited: source.isAwaited(digest),
+            peers: { try await askPeers(attempt, buffer, $0, isLastResort: $1) }, into: buffer)
+        source.stalls.note(source.origin.name, isFromPeer: sender != nil)
+        return sender
     }
 
     private func askPeers(

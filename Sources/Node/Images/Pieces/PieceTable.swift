@@ -11,6 +11,8 @@ final class PieceTable: Sendable {
         let file: File
         /// Nil for a buffer in memory, which holds only this piece.
         let offset: UInt64?
+        /// The repository that sent the piece to this node; nil if a peer did.
+        var repository: String?
     }
 
     /// Where pieces come from. Each digest mismatch leads to a later route.
@@ -43,7 +45,7 @@ final class PieceTable: Sendable {
         var isConfirmed: Bool = false
         /// The blob's name in the download queue.
         var layer: Digest?
-        /// Pieces that this node's children have asked it to fetch. Their pods may be waiting.
+        /// Pieces that this node's children or its mirror have asked for. Their pods may be waiting.
         var relayed: Set<Int> = []
     }
 

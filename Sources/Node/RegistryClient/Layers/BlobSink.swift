@@ -10,13 +10,9 @@ package protocol BlobSink: Sendable {
     /// Takes the next bytes. It runs on the transfer thread, so it should only write to memory or the page cache.
     /// `offset` counts from the start of the download, and returns to 0 if that is repeated.
     func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) throws(SystemError)
-    /// Whether a download may be repeated after a digest mismatch. False if the bytes were already passed on.
-    var isRewritable: Bool { get }
 }
 
-extension File: BlobSink {
-    package var isRewritable: Bool { true }
-}
+extension File: BlobSink {}
 
 /// Collects a download in memory.
 package final class BlobBuffer: BlobSink {
@@ -25,7 +21,6 @@ package final class BlobBuffer: BlobSink {
     package init(capacity: Int) { storage.withLock { $0.reserveCapacity(capacity) } }
 
     package var bytes: [UInt8] { storage.withLock { $0 } }
-    package var isRewritable: Bool { true }
 
     package func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) {
         storage.withLock { storage in
@@ -69,21 +64,21 @@ extension RegistryClient {
         return buffer.bytes
     }
 
-    /// Writes a range of a blob, unverified, or else the whole blob, verified, to a sink. After a digest mismatch a
-    /// rewritable sink gets the blob once more, past mirrors and caches. When it throws, the sink's bytes are invalid.
+    /// Writes a range of a blob, unverified, or else the whole blob, verified, to a sink. After a digest mismatch the
+    /// sink gets the blob once more, past mirrors and caches. When it throws, the sink's bytes are invalid.
     func read(
         _ blob: Descriptor, range: Range<UInt64>? = nil, of reference: Reference,
-        priority: TransferPriority = .onDemand, bypassingCaches: Bool = false, pace: BlobPace? = nil,
+        priority: TransferPriority = .onDemand, bypassingCaches: Bool = false,
         isAwaited: Bool = true, into sink: some BlobSink
     ) async throws(RegistryError) {
         let writer = SinkWriter(isHashing: range == nil)
         _ = try await blobRange(
             blob.digest, of: reference, range: range ?? 0..<blob.size, totalSize: blob.size, priority: priority,
-            control: pace?.control, bypassingCaches: bypassingCaches, isAwaited: isAwaited
-        ) { pace?.allows(upTo: writer.count + UInt64($0.count)) == false ? .pause : writer.write($0, to: sink) }
+            bypassingCaches: bypassingCaches, isAwaited: isAwaited
+        ) { writer.write($0, to: sink) }
         if let failure = writer.failure { throw RegistryError(.localFile, "\(failure)") }
         guard let found = writer.digest(), found != blob.digest else { return }
-        guard sink.isRewritable, !bypassingCaches else {
+        guard !bypassingCaches else {
             throw RegistryError(
                 .digestMismatch, "blob of \(reference.name) hashes to \(found), expected \(blob.digest)")
         }

@@ -23,9 +23,8 @@ package struct DownloadMeter: Sendable {
 ///
 /// It keeps no state and uses only the credentials of its client, so each tenant can have its own.
 package struct PieceFetcher: Sendable {
-    /// Time for peers before the registry is asked. The mirror's client gets no bytes meanwhile, and containerd may
-    /// abort a pull after one minute without progress.
-    private static let peerTimeout: (layer: Duration, piece: Duration) = (.seconds(40), .seconds(30))
+    /// Time for peers before the registry is asked.
+    private static let peerTimeout: Duration = .seconds(30)
     /// Time for peers after the registry has failed.
     private static let lastResortTimeout: Duration = .seconds(15)
 
@@ -34,6 +33,7 @@ package struct PieceFetcher: Sendable {
     private let pieceTimeout: Duration
     /// Nil unless the registry's silence is being watched.
     package var silence: SilenceWatch?
+    package var priority: TransferPriority = .bulk
 
     /// - Parameter pieceTimeout: time for one piece from the registry. The default allows 16 at once over 2 Mbit/s.
     package init(_ registry: RegistryClient, meter: DownloadMeter? = nil, pieceTimeout: Duration = .seconds(300)) {
@@ -45,6 +45,7 @@ package struct PieceFetcher: Sendable {
     package func acting(for requester: Requester?) -> PieceFetcher {
         var copy = PieceFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)
         copy.silence = silence
+        copy.priority = priority
         return copy
     }
 
@@ -57,11 +58,8 @@ package struct PieceFetcher: Sendable {
         isAwaited: Bool = true, peers: LayerPeers? = nil, into sink: some BlobSink
     ) async throws -> NodeName? {
         let size: UInt64 = piece.map { UInt64($0.count) } ?? layer.size
-        let timeout: Duration = piece == nil ? Self.peerTimeout.layer : Self.peerTimeout.piece
-        let peer: NodeName? = try await ask(peers, for: size, within: timeout, isLastResort: false)
-        if peer != nil || piece != nil {
-            try await meter?.admit(size, peer == nil ? repository.registry : nil)
-        }
+        let peer: NodeName? = try await ask(peers, for: size, within: Self.peerTimeout, isLastResort: false)
+        try await meter?.admit(size, peer == nil ? repository.registry : nil)
         if let peer { return peer }
         let start: ContinuousClock.Instant = .now
         do {
@@ -70,13 +68,8 @@ package struct PieceFetcher: Sendable {
                     piece, of: layer, in: repository, bypassingCaches: bypassingCaches, isAwaited: isAwaited, into: sink
                 )
             } else {
-                let pace: BlobPace? = meter.map { meter in
-                    BlobPace(size: size, registry.makeControl()) {
-                        try await meter.admit($0, repository.registry)
-                    }
-                }
                 try await registry.read(
-                    layer, of: repository, bypassingCaches: bypassingCaches, pace: pace, isAwaited: isAwaited,
+                    layer, of: repository, bypassingCaches: bypassingCaches, isAwaited: isAwaited,
                     into: sink)
             }
         } catch let error as RegistryError {
@@ -101,7 +94,7 @@ package struct PieceFetcher: Sendable {
         let request: @Sendable () async throws -> Void = {
             try await withTimeout(timeout, throwing: RegistryError(.unreachable, message)) {
                 try await registry.read(
-                    layer, range: piece, of: repository, priority: .bulk, bypassingCaches: bypassingCaches,
+                    layer, range: piece, of: repository, priority: priority, bypassingCaches: bypassingCaches,
                     isAwaited: isAwaited, into: watched)
             }
         }
@@ -111,7 +104,7 @@ package struct PieceFetcher: Sendable {
     /// Runs a request that only peers can answer, under the same limits as a piece. `request` gets its timeout.
     package func fromPeers<Value>(size: UInt64, _ request: (Duration) async throws -> Value?) async throws -> Value? {
         let start: ContinuousClock.Instant = .now
-        guard let value = try await request(Self.peerTimeout.piece) else { return nil }
+        guard let value = try await request(Self.peerTimeout) else { return nil }
         meter?.record(size, nil, .now - start)
         try await meter?.admit(size, nil)
         return value

@@ -15,8 +15,6 @@ package struct SilenceWatch: Sendable {
         let watch: SilenceWatch?
         let repository: String
 
-        var isRewritable: Bool { base.isRewritable }
-
         func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) throws(SystemError) {
             watch?.table.entries.withLock { $0[repository]?.quietSince = .now }
             try base.writeAll(bytes, at: offset)
