@@ -1,7 +1,7 @@
-import Installer
 import NodePlan
 import Testing
 
+@testable import Installer
 @testable import NodeTestSupport
 
 /// The data of a `ModelNode`. Each image has one layer of its own name, and a container that has ended.
@@ -100,6 +100,14 @@ private struct ModelData {
 
     @Test func aTotalLossIsReportedWithoutTheWitness() async throws {
         try await heal(Dictionary(uniqueKeysWithValues: NodePart.allCases.map { ($0, 2) }), losesWitness: true)
+    }
+
+    @Test func theFilesOfADockerContainerAboveALostLayerAreKept() {
+        let plan = Reconciliation(
+            parents: ["base": "", "intact": "base", "broken": "lost"], stranded: [], containers: [])
+        let keys: [String?] = ["intact", "broken", nil]
+        let released: [Bool] = keys.map { StateRepair.isReleased($0, in: "moby", by: plan) }
+        #expect(released == [false, true, false])
     }
 
     @Test func aHostHasNoProgramDirectoryToLose() throws {

@@ -59,10 +59,14 @@ struct NamespaceRepair {
         return (Set(labels), Set(containers))
     }
 
+    private var stale: Set<Label> { labels.filter { !plan.usable.contains($0.snapshot) } }
+
+    func releasesLeases(isLossKnown: Bool) -> Bool { isLossKnown || !stale.isEmpty }
+
     /// The labels go last, since the next run finds the rest by them.
     /// - Parameter isLossKnown: has the leases searched too. They also hold the pending layers of pulls, which no list shows.
     func perform(isLossKnown: Bool, _ removed: inout Removed) async throws {
-        let stale: Set<Label> = labels.filter { !plan.usable.contains($0.snapshot) }
+        let stale: Set<Label> = self.stale
         if !stale.isEmpty, namespace == "k8s.io" {
             let configs: Set<String> = Set(stale.map(\.blob))
             removed.images.formUnion(
@@ -73,7 +77,7 @@ struct NamespaceRepair {
         }
         // The container's record stays, with its logs and exit status.
         for key in plan.dropped where try await client.removeSnapshot(key, from: "chunkd") { removed.containers += 1 }
-        if isLossKnown || !stale.isEmpty {
+        if releasesLeases(isLossKnown: isLossKnown) {
             for lease in try await client.leases() {
                 try await client.release(snapshotsOf: "chunkd", from: lease.id, except: plan.usable)
             }

@@ -84,6 +84,16 @@ final class StateRepair {
         let isCleared: Bool = try lost.keep(unlisted)
 
         let isLossKnown: Bool = !generations.behind.isEmpty || lost.count > 0
+        for repair in repairs where repair.releasesLeases(isLossKnown: isLossKnown) {
+            let released: [InventoryEntry] = entries.filter {
+                $0.state == .writable
+                    && Self.isReleased($0.key(in: repair.namespace), in: repair.namespace, by: repair.plan)
+            }
+            guard !released.isEmpty else { continue }
+            // One that was committed meanwhile has only changed its name.
+            let current: [InventoryEntry] = try await inventory(checksData: false)
+            try lost.keep(released.filter { current.contains($0) })
+        }
         var removed = NamespaceRepair.Removed()
         for repair in repairs { try await repair.perform(isLossKnown: isLossKnown, &removed) }
         if isCleared, !unlisted.isEmpty {
@@ -108,6 +118,11 @@ final class StateRepair {
             if let text = generations.nextTexts.last { try files.write(Generations.witness, text) }
         } catch { log.sayOnce("the node's state was not marked as consistent: \(error)") }
         settled = isCleared ? (runtime.instance, entries) : nil
+    }
+
+    /// Whether a writable snapshot goes with its lease. Docker holds a container's by a lease alone.
+    static func isReleased(_ key: String?, in namespace: String, by plan: Reconciliation) -> Bool {
+        namespace != "k8s.io" && key.map(plan.usable.contains) == false
     }
 
     /// If the CRI removes a container while its snapshotter is not registered, it reports success and deletes only its own
