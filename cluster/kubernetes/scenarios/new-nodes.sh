@@ -67,6 +67,13 @@ from_a_peer() {
     has_files "$1" "$2"
     spared_the_registry "$node" "$2" "$3" "copies from the registry for pod $1"
 }
+# print_start_delay POD NODE CIRCUMSTANCE: by the cluster's timestamps, which the scenario's own waits do not affect.
+print_start_delay() {
+    local joined started
+    joined=$(kubectl get node "node$2" -o 'jsonpath={.metadata.creationTimestamp}')
+    started=$(kubectl get pod "$1" -o 'jsonpath={.status.containerStatuses[0].state.running.startedAt}')
+    echo "from the node's join to the pod's start, $3: $(($(date -d "$started" +%s) - $(date -d "$joined" +%s))) s"
+}
 # pull_method NODE IMAGE: of its last pull; nothing if the agent was not asked.
 pull_method() { kubectl -n chunkd logs "$(agent_pod "$1")" -c agent | grep '"pull planned"' | grep -E "$2[:@]" | tail -n 1 | jq -r .method; }
 
