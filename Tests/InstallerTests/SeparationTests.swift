@@ -1,4 +1,5 @@
 import Glibc
+import NodePlan
 import Testing
 
 @testable import Installer
@@ -52,6 +53,32 @@ import Testing
         try files.write(ours.path + ".new/stale", "")
         try ours.replaceWithCopy()
         #expect(files.names(ours.path).sorted() == ["a", "empty"])
+    }
+
+    @Test func anUninstallRemovesAnInterruptedCopy() throws {
+        let snapshot: String = root + "/io.containerd.snapshotter.v1.overlayfs/snapshots/7"
+        for name in ["fs", "fs.new", "fs.old"] { try files.makeDirectory("\(snapshot)/\(name)/a") }
+        LayerDirectory.removeDrafts(inContainerdRoot: root, on: files)
+        #expect(files.names(snapshot).sorted() == ["fs", "fs.old"])
+    }
+
+    @Test func anOverlayWithoutASnapshotUsesItsLayers() throws {
+        let table = """
+            overlay /view overlay ro,lowerdir=lower/9/fs:snapshots/7/fs,upperdir=/s/gate/views/9/upper 0 0
+            overlay /short overlay rw,lowerdir=8/fs:7/fs,upperdir=/s/gate/snapshots/20/fs 0 0
+            overlay /other overlay rw,lowerdir=/s/gate/snapshots/17/fs,upperdir=/s/gate/snapshots/21/fs 0 0
+            overlay /foreign overlay rw,lowerdir=/c/snapshots/7/fs,upperdir=/c/snapshots/8/fs 0 0
+            """
+        try files.write(root + "/proc/1/mounts", table)
+        let layer = LayerDirectory(path: "/s/gate/snapshots/7/fs", files: NodeFiles(root: root))
+        #expect(try layer.mountPoints() == ["/view", "/short"])
+    }
+
+    @Test func aCopyMustFitTheDiskAndTheMemoryLimit() {
+        let room = DiskBudget(free: .init(bytes: 50), total: .init(bytes: 100), minFreePercent: 25)
+        #expect(LayerSeparation.refusal(of: .init(bytes: 20, inodes: 1000), in: room) == nil)
+        #expect(LayerSeparation.refusal(of: .init(bytes: 21, inodes: 1000), in: room) != nil)
+        #expect(LayerSeparation.refusal(of: .init(bytes: 20, inodes: 1e6), in: room) != nil)
     }
 
     @Test func aContainerUsesAllLayersBelowIt() {

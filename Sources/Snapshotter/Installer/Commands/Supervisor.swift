@@ -118,6 +118,7 @@ struct Supervisor {
             if machine.desired.leaseSeconds != 0 { try keepLease() }
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
             report.write(.leaving, "chunkd is being uninstalled")
+            LayerDirectory.removeDrafts(inContainerdRoot: machine.runtime.root, on: machine.files)
             while true {
                 do {
                     try completeImages()

@@ -16,6 +16,16 @@ struct LayerDirectory: Sendable {
 
     var hasFormerTree: Bool { files.exists(former) }
 
+    /// Of the overlays above this layer. Some have no snapshot in the kubelet's namespace, such as chunkgate's views.
+    func mountPoints() throws -> Set<String> {
+        let snapshot: String = path.parentDirectory
+        // The paths of lower directories may be relative.
+        let names: [String] = ["/", ":", "="].map { "\($0)\(snapshot.lastComponent)/fs" }
+        let overlays: [String] = try files.overlays(in: snapshot.parentDirectory.parentDirectory)
+        let above: [String] = overlays.filter { line in names.contains { strstr(line, $0) != nil } }
+        return Set(above.compactMap { $0.words.dropFirst().first })
+    }
+
     /// Adoption links all files of a layer or none, so the first one decides.
     func sharesFiles(with other: LayerDirectory) throws -> Bool {
         guard files.shareMount(path, other.path) else { return false }
@@ -41,6 +51,16 @@ struct LayerDirectory: Sendable {
     }
 
     func removeDraft() throws { if files.exists(draft) { try locked { _ in try files.remove(draft) } } }
+
+    /// For an uninstall, which overlayfs's snapshots outlast.
+    static func removeDrafts(inContainerdRoot root: String, on files: NodeFiles) {
+        let snapshots: String = root + "/io.containerd.snapshotter.v1.overlayfs/snapshots"
+        for id in files.names(snapshots) {
+            tolerating("cannot remove an incomplete copy of a layer") {
+                try LayerDirectory(path: "\(snapshots)/\(id)/fs", files: files).removeDraft()
+            }
+        }
+    }
 
     /// No overlay from before `replaceWithCopy` may be left. Blocks.
     func removeFormerTree() throws {

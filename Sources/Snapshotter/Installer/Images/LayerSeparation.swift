@@ -8,7 +8,7 @@ struct LayerSeparation {
     private struct Side {
         let snapshotter: String
         let directory: LayerDirectory
-        /// The snapshots that may have the former tree mounted; nil until they are listed.
+        /// The snapshots and mounts that may use the former tree; nil until they are listed.
         var formerUsers: Set<String>?
     }
 
@@ -23,11 +23,21 @@ struct LayerSeparation {
     private var failed: Set<String> = []
 
     private static let snapshotters: [String] = ["overlayfs", "chunkd"]
+    /// The kubelet cannot collect the copy of an image in use, so copies stay far from its thresholds.
+    private static let leastFreePercent: Int = 25
+    /// cp keeps the path of every linked file, within the container's memory limit of 256 MiB.
+    private static let maxFiles: Double = 400_000
 
     init(client: ContainerdClient, files: NodeFiles, minFreePercent: Int) {
         self.client = client
         self.files = files
-        self.minFreePercent = minFreePercent
+        self.minFreePercent = max(minFreePercent, Self.leastFreePercent)
+    }
+
+    /// Why a layer of this size is not copied.
+    static func refusal(of size: DiskBudget.Amount, in room: DiskBudget) -> String? {
+        var room: DiskBudget = room
+        return size.inodes > maxFiles ? "it has too many files" : room.take(["layer": size])
     }
 
     /// The first pause leaves the disk to a new node's first pods.
@@ -47,12 +57,13 @@ struct LayerSeparation {
             failed.remove(name)
             if common.contains(name) || !sides.contains(where: \.directory.hasFormerTree) { layers[name] = nil }
         }
+        // A whole pause after the exchange: chunkgate opens a layer's directory before containerd lists the snapshot above.
+        try await removeFormerTrees(of: Self.snapshotters)
         let used: Set<String> = Set(theirs.users.keys).union(ours.users.keys)
         for name in common.intersection(used).sorted() + common.subtracting(used).sorted()
         where !separate.contains(name) && !failed.contains(name) {
             do { try await copyIfShared(name) } catch { note(error) }
         }
-        try await removeFormerTrees()
     }
 
     private mutating func copyIfShared(_ name: String) async throws {
@@ -63,9 +74,10 @@ struct LayerSeparation {
             return
         }
         let usage: WireUsageResponse = try await client.usage(of: name, in: "overlayfs")
-        var room: DiskBudget = try files.budget(
+        let room: DiskBudget = try files.budget(
             at: sides[0].directory.path, minFreePercent: minFreePercent, isForLinks: false)
-        if let reason: String = room.take([name: .init(bytes: Double(usage.size), inodes: Double(usage.inodes))]) {
+        let size = DiskBudget.Amount(bytes: Double(usage.size), inodes: Double(usage.inodes))
+        if let reason: String = Self.refusal(of: size, in: room) {
             return log.sayOnce("the files of layer \(name) keep doubled link counts: \(reason)")
         }
         // Replacing an unused side also corrects the containers of the other. If both are used, new containers come first.
@@ -76,7 +88,7 @@ struct LayerSeparation {
         failed.insert(name)
         try await LayerCopy.onThread { try directory.replaceWithCopy() }
         failed.remove(name)
-        try await removeFormerTrees()
+        try await removeFormerTrees(of: ["overlayfs"])
     }
 
     /// Only overlayfs's side if chunksnap's is a mount, and so has no links.
@@ -98,20 +110,16 @@ struct LayerSeparation {
     }
 
     /// The users are listed after the exchange, so any snapshot that is missing there mounts the copy.
-    private mutating func removeFormerTrees() async throws {
+    private mutating func removeFormerTrees(of snapshotters: [String]) async throws {
         let waiting: [(name: String, index: Int, side: Side)] = layers.flatMap { name, sides in
             sides.enumerated().filter { $1.directory.hasFormerTree }.map { (name, $0, $1) }
         }
-        // chunkgate reads a layer's directories without a snapshot when it adds a layer above.
-        if waiting.contains(where: { $0.side.snapshotter == "chunkd" && $0.side.formerUsers == nil }) {
-            try await Task.sleep(for: .seconds(1))
-        }
         var trees: [String: SnapshotTree] = [:]
-        for (name, index, side) in waiting {
+        for (name, index, side) in waiting where snapshotters.contains(side.snapshotter) {
             if trees[side.snapshotter] == nil { trees[side.snapshotter] = try await self.tree(of: side.snapshotter) }
             // A list without the layer says nothing about its users.
             guard let tree: SnapshotTree = trees[side.snapshotter], tree.committed.contains(name) else { continue }
-            let current: Set<String> = tree.users[name] ?? []
+            let current: Set<String> = try side.directory.mountPoints().union(tree.users[name] ?? [])
             let users: Set<String> = side.formerUsers?.intersection(current) ?? current
             layers[name]?[index].formerUsers = users.isEmpty ? nil : users
             guard users.isEmpty else { continue }
