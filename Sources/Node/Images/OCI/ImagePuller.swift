@@ -94,7 +94,12 @@ struct ImagePuller {
         if !pieces.isEmpty, !manifest.isModel { offers?.begin(manifest, during: arriving) }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
-        routes.lookForIndex = { [indexes] in await indexes.replaceDownload(of: $0, in: manifest) }
+        let turnedLazy: Monitor<Set<Digest>> = Monitor([])
+        routes.lookForIndex = { [indexes] layer in
+            await indexes.replaceDownload(of: layer, in: manifest) {
+                turnedLazy.withLock { _ = $0.insert(layer.diffID) }
+            }
+        }
         routes.proofLimit = { try await access.proofLimit(of: $0, in: await loader.located(manifest)) }
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
@@ -121,12 +126,16 @@ struct ImagePuller {
                 progress(sum, total)
             }
         }
-        space.duplicates.notePulled(missing.map(\.diffID))
-        let pulled = await loader.located(manifest)
+        let lazyLayers: Set<Digest> = turnedLazy.withLock { $0 }
+        let whole: [Digest] = missing.map(\.diffID).filter { !lazyLayers.contains($0) }
+        space.duplicates.notePulled(whole)
+        var pulled = await loader.located(manifest)
+        // `RegistryAccess` takes a layer with a reason for complete, and does not check that the agent can read it.
+        for layer in lazyLayers { pulled.fullReasons[layer] = nil }
         guard pulled.missingDiffIDs.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }
-        dependencies.metrics.layers["pulled"].increment(by: UInt64(missing.count))
+        dependencies.metrics.layers["pulled"].increment(by: UInt64(whole.count))
         dependencies.logger.info(
             "layers pulled",
             metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
