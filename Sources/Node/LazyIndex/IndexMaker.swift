@@ -99,8 +99,14 @@ package struct IndexMaker: Sendable {
             return false
         }
         let reader: IndexPartReader = IndexPartReader(index, wanted: [part], in: repository, registry)
-        let bytes: [UInt8]? = try? await reader.read(part, limit: LayerAttestation.maxBytes)
-        return bytes.flatMap { LayerAttestation(decoding: $0) }?.certificate == signer.certificate
+        return await readAttestation(part, reader)?.certificate == signer.certificate
+    }
+
+    private func readAttestation(_ part: Descriptor, _ reader: IndexPartReader) async -> LayerAttestation? {
+        let bytes: [UInt8]? = await tolerating("cannot fetch an attestation") {
+            try await reader.read(part, limit: LayerAttestation.maxBytes)
+        }
+        return bytes.flatMap { LayerAttestation(decoding: $0) }
     }
 
     /// This signer's index of an image in a store, and a reader of its attestations.
@@ -137,7 +143,8 @@ package struct IndexMaker: Sendable {
         for layer in image.layers {
             if diffIDs.insert(layer.diffID).inserted {
                 // Parts that are gone or damaged are made anew.
-                let copy = try? await copy(layer, reference)
+                let copy: (parts: LayerParts, attestation: LayerAttestation)? =
+                    await tolerating("cannot reuse a layer's index") { try await self.copy(layer, reference) }
                 if copy != nil { reused += 1 }
                 let before = done
                 let parts =
@@ -211,9 +218,8 @@ package struct IndexMaker: Sendable {
     private func attestation(
         _ stored: LazyIndex.Layer?, _ reader: IndexPartReader?, for parts: LayerParts, of layer: OCIImage.Layer
     ) async -> LayerAttestation? {
-        guard let stored, let reader,
-            let bytes = try? await reader.read(stored.attestation, limit: LayerAttestation.maxBytes),
-            let attestation = LayerAttestation(decoding: bytes), attestation.certificate == signer.certificate,
+        guard let stored, let reader, let attestation = await readAttestation(stored.attestation, reader),
+            attestation.certificate == signer.certificate,
             attestation.statement == parts.attestation(for: layer.diffID).statement, attestation.claimedSigner != nil
         else { return nil }
         return attestation

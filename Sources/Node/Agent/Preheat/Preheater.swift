@@ -144,7 +144,13 @@ actor Preheater {
         guard !jobs.isEmpty, now >= nextAudit else { return true }
         // The gate's answer may be older than the result of a running attempt.
         let idle: [String] = jobs.keys.filter { attempts[$0] == nil }
-        guard let sizes: [Digest: UInt64] = try? await completeImages() else { return false }
+        let sizes: [Digest: UInt64]
+        do { sizes = try await completeImages() } catch {
+            if (error as? AgentError)?.code != .gateAway {
+                ToleratedErrors.note("cannot check preheated images", error)
+            }
+            return false
+        }
         nextAudit = now + Self.auditInterval
         for name in idle {
             let state: PreheatStatus.State? = jobs[name]?.status.state

@@ -46,10 +46,17 @@ extension GateClient {
 
     /// The bytes that `resumeFile` would continue. No draft of the file may exist.
     package func unfinishedBytes(_ layer: Digest, right: Digest) async -> UInt64 {
-        guard case .reply(_, let bytes, _)? = try? await call(.resumeFile(layer, right: right)).events.last else {
+        do throws(AgentError) {
+            let reply = try await call(.resumeFile(layer, right: right))
+            guard case .reply(_, let bytes, _) = reply.events.last else { throw Self.unexpected(reply.events) }
+            return bytes
+        } catch {
+            // An older gate keeps nothing, and the download reports one that is unavailable.
+            if error.errno != ENOSYS, error.code != .gateAway {
+                ToleratedErrors.note("cannot read the size of an unfinished file", error)
+            }
             return 0
         }
-        return bytes
     }
 
     /// Writes a small file from memory. The gate verifies the bytes even if it has the file.
