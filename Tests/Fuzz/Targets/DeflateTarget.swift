@@ -14,33 +14,36 @@ let deflateFuzzTargets: [FuzzTarget] = [FuzzTarget(name: "gzip-stream", run: fuz
         require(whole.points == cut.points, "the points depend on the pieces")
         require(whole.isIntact == cut.isIntact, "the end depends on the pieces")
         require(whole.output.count <= GzipReading.limit, "\(whole.output.count) bytes of output")
-        let span = start.flatMap { spanOutput(stream, from: $0, piece: 1 + Int(first / 8)) }
-        require((span?.count ?? 0) <= GzipReading.limit, "too much output of a span")
+        let span = spanReading(stream, from: start ?? .start, piece: 1 + Int(first / 8))
+        require((span?.output.count ?? 0) <= GzipReading.limit, "too much output of a span")
         guard whole.isIntact else { continue }
-        require(start == nil || span == whole.output, "a span has other bytes")
+        require(span?.output == whole.output, "a span has other bytes")
         require(whole.output == cut.output, "the output depends on the pieces")
-        for point in [whole.points.first, whole.points.last].compactMap(\.self) {
+        for point in [whole.points.first, whole.points.last, span?.points.last].compactMap(\.self) {
             let rest = GzipReading(stream, from: point, piece: 1 + Int(first / 8))
             require(rest.isIntact, "no end from the point at \(point.output)")
             let skipped = Int(point.output - (start?.output ?? 0))
             require(rest.output[...] == whole.output[skipped...], "other bytes from the point at \(point.output)")
             require(
-                spanOutput(stream, from: point, piece: 1 + Int(first / 8)) == rest.output,
+                spanReading(stream, from: point, piece: 1 + Int(first / 8))?.output == rest.output,
                 "the span from the point at \(point.output) has other bytes")
         }
     }
 }
 
 /// All that a `SpanReader` gives; nil after an error.
-private func spanOutput(_ stream: [UInt8], from point: InflatePoint, piece: Int) -> [UInt8]? {
+private func spanReading(_ stream: [UInt8], from point: InflatePoint, piece: Int) -> (
+    output: [UInt8], points: [InflatePoint]
+)? {
     var output: [UInt8] = []
     do {
         var reader = try SpanReader(from: point, limit: UInt64(GzipReading.limit))
+        reader.notePoints(every: 1000)
         for start in Swift.stride(from: Int(point.firstByte), to: stream.count, by: piece) {
             try stream[start...].prefix(piece).withUnsafeBytes { try reader.feed($0) { output += $0 } }
         }
+        return (output, reader.takePoints())
     } catch { return nil }
-    return output
 }
 
 /// The result of reading a stream to its end or to an error.
