@@ -173,7 +173,7 @@ struct AgentServer: Sendable {
             outbox.send(.done(), number: number, file: open.blob.reader)
         case .findReads(let handle):
             guard let open = blob(handle, for: number) else { break }
-            let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.findReads(of: open), number: number) }
+            let isQueued = gate.searches.add { [gate] in gate.outbox.send(gate.findReads(of: open), number: number) }
             if !isQueued { refuseForNow(number) }
         case .stat: outbox.send(.counters(gate.statistics()), number: number)
         case .listBlocked: outbox.send(.blocked(gate.blockedReaders()), number: number)

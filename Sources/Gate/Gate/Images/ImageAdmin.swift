@@ -16,8 +16,7 @@ final class ImageAdmin: Sendable {
     let pulls: Pulls
     private let outbox: Outbox
     private let log: GateLog
-    /// Held while images are changed. The value is true once this process is about to end.
-    let turn = Mutex(false)
+    let turn = ImageTurn()
 
     init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, _ context: EngineContext) {
         (self.store, self.blobs, outbox, log) = (store, blobs, context.outbox, context.log)

@@ -2,18 +2,18 @@ import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
-import Synchronization
 
 /// Reads of a complete layer bypass this process, but leave pages in the cache of its mount:
 /// docs/internals/formats/trace.md, "After a full pull".
 extension GateCore {
-    /// Limit of one search, during which no image is mounted or unmounted.
+    /// Limit of one search. It also ends as soon as another thread waits for the turn.
     private static let searchMilliseconds: Int = 500
 
     /// Reports the cached chunks of a layer as first accesses, and returns the reply.
     func findReads(of open: OpenBlob) -> GateProtocol.Event {
+        guard images.turn.isFree else { return .done() }
         // Without the turn, an open file would make an unmount fail.
-        images.turn.withLock { isStopping in
+        return images.turn.withLock { isStopping in
             guard !isStopping, open.blob.isFullyCached else { return .done() }
             let start: Monotonic = .now
             do {
@@ -22,7 +22,11 @@ extension GateCore {
                 where !engine.hasFileSystem(of: image.digest) && Mount.isMountPoint(image.mountPath) {
                     try search(image, for: open, until: start.adding(milliseconds: Self.searchMilliseconds))
                 }
-            } catch { return .refused(EIO, "cannot inspect the page cache: \(error)") }
+            } catch {
+                // After a reload, the system call filter may be that of an earlier release, which denies mincore.
+                let isFiltered: Bool = (error as? SystemError) == SystemError(EPERM, "mincore")
+                return .refused(isFiltered ? ENOSYS : EIO, "cannot inspect the page cache: \(error)")
+            }
             return .done(UInt64(Monotonic.now.milliseconds(since: start)))
         }
     }
@@ -43,9 +47,11 @@ extension GateCore {
                 found.append(chunk)
             }
         }
+        func isOver() -> Bool { images.turn.isContended || Monotonic.now > end }
         var failure: (any Error)?
-        try store.records.withBootstrap(of: image) { bootstrap in
-            do { try DataFinder.locate(bootstrap, isOver: { .now > end }, choose: cached, use: note) } catch {
+        // The mount has verified it, and hashing could not be interrupted.
+        try StoreFiles.withMapped(try store.records.bootstrap(of: image.digest)) { bootstrap in
+            do { try DataFinder.locate(bootstrap, isOver: isOver, choose: cached, use: note) } catch {
                 failure = error
             }
         }

@@ -22,6 +22,8 @@ final class GateCore: Sendable {
     let ports: KeptPorts
     /// Opens, mounts, unmounts, verifies and removes images, for chunkd and for chunksnap.
     let admin = JobThread("admin", capacity: 256)
+    /// Runs `findReads`, so that no mount is queued behind it.
+    let searches = JobThread("searches", capacity: 256)
     let store: Store
     let epoch: UInt64
     let deadlines: DeadlineWatch
@@ -82,6 +84,7 @@ final class GateCore: Sendable {
         try fills.start()
         try snapshots.start()
         try admin.start()
+        try searches.start()
         try layers.start()
         for loop in engine.loops { try loop.start(log: log) }
         try deadlines.start()
