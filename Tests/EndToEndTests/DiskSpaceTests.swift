@@ -108,15 +108,17 @@ extension EndToEnd {
         }
 
         @Test(
-            "hydration leaves most of a slow disk's bandwidth to another writer",
-            .enabled(if: Directory.exists("/sys/fs/cgroup/blkio"), "the disk is throttled with cgroup v1"))
-        func slowDisk() throws {
+            "hydration leaves most of a slow disk's bandwidth to another writer, or if its rate is set",
+            .enabled(if: Directory.exists("/sys/fs/cgroup/blkio"), "the disk is throttled with cgroup v1"),
+            .serialized, arguments: [false, true])
+        func slowDisk(isRateSet: Bool) throws {
             let (bandwidth, slow): (Int, LoopFileSystem) = (125_000_000, try LoopFileSystem(.ext4, size: 2 << 30))
             let group: String = "/sys/fs/cgroup/blkio/chunkd-slow-\(getpid())"
             try Directory.create(group, mode: 0o755)
             defer { _ = Wait.until(.seconds(20)) { rmdir(group) == 0 } }
             var options = Node.Options()
             options.stateParent = slow.path
+            if isRateSet { options.agentEnvironment["CHUNKD_HYDRATE_RATE"] = "100MiB/s" }
             let node = try Node([images.registry], options)
             try Command.run(
                 "sh", "-ec",
@@ -126,7 +128,7 @@ extension EndToEnd {
             try Command.run("sh", "-c", "yes $(seq 999) | head -c 700M >\(tree)/file")
             try node.build(tree, to: images.reference("large"))
             let log = try File(path: slow.path + "/neighbor", flags: O_WRONLY | O_CREAT)
-            let isOver = Monitor(false)
+            let isOver = Monitor(isRateSet)
             let neighbor = try LinuxSystem.Thread.start("neighbor") {
                 let record = [UInt8](repeating: 1, count: 1 << 20)
                 while !isOver.withLock({ $0 }), (try? log.writeAll(record, at: 0)) != nil, (try? log.dataSync()) != nil

@@ -21,6 +21,13 @@ import Testing
             try load(["--fetch-outage-deadline", "1h"]).gateArguments == load(["--gate-deadline", "30s"]).gateArguments)
     }
 
+    @Test func hydrationUsesAnIdleDiskUnlessARateIsSet() throws {
+        let hydrate: AgentSettings.Hydrate = try load([]).hydrate
+        #expect(hydrate.isRateAutomatic)
+        #expect(hydrate.rateBytesPerSecond == 104_857_600)
+        #expect(try load(["--hydrate-rate", "100MiB/s"]).hydrate.isRateAutomatic == false)
+    }
+
     @Test func containersAreHydratedEarlyUnlessADelayIsSet() throws {
         let hydrate: AgentSettings.Hydrate = try load([]).hydrate
         #expect(hydrate.containerDelay == .seconds(1) && hydrate.delay == .seconds(10))

@@ -89,8 +89,8 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of a busy disk's bandwidth.
-#   rate: 100MiB/s
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto`: 100MiB/s, and more than a quarter of an idle disk.
+#   rate: auto
 #   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
 #   delay: auto
 #   # Repositories whose images are downloaded in full right after the mount, for workloads that read everything. Independent of `hydrate.enabled`.

@@ -58,6 +58,7 @@ extension FetchEngine.Settings {
         if !settings.fetch.isParallelAutomatic { limits.maxRegistryRanges = max(1, settings.fetch.parallel / 4) }
         slots = SlotPool.Limits(memory: Int(clamping: settings.fetch.memoryBytes), processors: Processors.usable)
         hydrationRate = settings.hydrate.rateBytesPerSecond
+        usesIdleDisk = settings.hydrate.isRateAutomatic
         stateDirectory = settings.stateDirectory
         guard settings.readAheadWindowMaxBytes > 0 else { return }
         var ahead: ReadAheadDetector.Limits = ReadAheadDetector.Limits()

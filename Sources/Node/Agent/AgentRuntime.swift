@@ -293,7 +293,8 @@ package final class AgentRuntime: Sendable {
         let settings = configuration.settings
         registry.reconfigure(configuration.registry)
         mirror?.reconfigure(configuration.registry)
-        fetchQueue.post(.hydrationRate(settings.hydrate.rateBytesPerSecond))
+        fetchQueue.post(
+            .hydrationRate(settings.hydrate.rateBytesPerSecond, usesIdleDisk: settings.hydrate.isRateAutomatic))
         await images.take(settings)
         await preheater.reload(settings)
         service.bandwidth.reload(settings, changedFrom: old)

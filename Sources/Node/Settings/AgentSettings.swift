@@ -45,6 +45,8 @@ package struct AgentSettings: Equatable, Sendable {
         package var enabled = false
         /// The limit; nil for none.
         package var rateBytesPerSecond: UInt64?
+        /// Whether the rate was left at `auto`, which may take all of an idle disk.
+        package var isRateAutomatic: Bool = false
         package var delay = Duration.zero
         /// Whether `delay` was left at `auto`.
         package var isDelayAutomatic: Bool = false

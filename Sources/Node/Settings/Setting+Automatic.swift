@@ -24,6 +24,13 @@ extension Setting {
         automatic(number(key, field, value, range, doc), isAutomatic, String(value))
     }
 
+    /// A rate whose default is `auto`, like `automaticDuration`.
+    static func automaticRate(
+        _ key: String, _ field: any Field<UInt64?>, _ isAutomatic: any Field<Bool>, _ value: String, _ doc: String
+    ) -> Setting {
+        automatic(rate(key, field, value, doc), isAutomatic, value)
+    }
+
     private static func automatic(_ plain: Setting, _ isAutomatic: any Field<Bool>, _ value: String) -> Setting {
         Setting(
             key: plain.key, form: plain.form + " or auto", defaultText: "auto", doc: plain.doc,

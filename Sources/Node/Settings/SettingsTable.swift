@@ -107,9 +107,9 @@ package enum SettingsTable {
         ),
         .bool("hydrate.enabled", \.hydrate.enabled, true, "Fetch the rest of mounted images in the background.")
             .reloaded(),
-        .rate(
-            "hydrate.rate", \.hydrate.rateBytesPerSecond, "100MiB/s",
-            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of a busy disk's bandwidth."
+        .automaticRate(
+            "hydrate.rate", \.hydrate.rateBytesPerSecond, \.hydrate.isRateAutomatic, "100MiB/s",
+            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto`: 100MiB/s, and more than a quarter of an idle disk."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),

@@ -25,6 +25,9 @@ struct BulkJobs {
     private var disk = HydrationDiskShare()
     /// The counters of the disk with the images, in sysfs.
     private let diskCounters: String?
+    /// False if `hydrate.rate` is set, and the disk then always counts as busy.
+    var usesIdleDisk: Bool = false
+    private var watchedCounters: String? { usesIdleDisk ? diskCounters : nil }
     private var lastHydrated: ChunkKey?
     private let metrics: AgentMetrics
 
@@ -44,7 +47,7 @@ struct BulkJobs {
 
     /// A hydrated chunk, if it is time to measure the disk by syncing it. Call `endSync` afterwards.
     mutating func beginSync(now: Duration) -> ChunkKey? {
-        disk.beginSync(now: now) { [diskCounters] in Self.activity(at: diskCounters) } ? lastHydrated : nil
+        disk.beginSync(now: now) { [watchedCounters] in Self.activity(at: watchedCounters) } ? lastHydrated : nil
     }
 
     /// Nil for a file system without a block device of its own, such as btrfs.
@@ -56,7 +59,7 @@ struct BulkJobs {
     /// - Parameter now: nil if the gate has not answered.
     mutating func endSync(now: Duration?) {
         guard let now else { return disk.cancelSync() }
-        disk.endSync(now: now) { [diskCounters] in Self.activity(at: diskCounters) }
+        disk.endSync(now: now) { [watchedCounters] in Self.activity(at: watchedCounters) }
         setHydrationRate(hydrationRate)
     }
 

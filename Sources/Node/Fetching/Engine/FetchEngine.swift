@@ -19,6 +19,7 @@ package final class FetchEngine {
         /// Nil turns read-ahead off.
         package var readAhead: ReadAheadDetector.Limits?
         package var hydrationRate: UInt64?
+        package var usesIdleDisk: Bool = false
         /// Hydration watches its disk for other users.
         package var stateDirectory: String?
 
@@ -74,6 +75,7 @@ package final class FetchEngine {
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
         bulk = BulkJobs(
             hydrationRate: settings.hydrationRate, stateDirectory: settings.stateDirectory, metrics: metrics)
+        bulk.usesIdleDisk = settings.usesIdleDisk
     }
 
     /// Monotonic time since the engine's start.
@@ -165,7 +167,9 @@ package final class FetchEngine {
         case .rates(let limits):
             scheduler.setRates(limits)
             perform(.tick)
-        case .hydrationRate(let rate): bulk.setHydrationRate(rate)
+        case .hydrationRate(let rate, let usesIdleDisk):
+            bulk.usesIdleDisk = usesIdleDisk
+            bulk.setHydrationRate(rate)
         case .holdHydration(let allowed): bulk.hydrationAllowed = allowed
         case .hasten(let id, let delay): bulk.hasten(id, to: now + delay)
         case .startBulk(let request): bulk.start(request, &blobTable, now: now)

@@ -52,7 +52,7 @@ package final class FetchEventQueue: Sendable {
         /// New limits for downloads.
         case rates(DownloadLimits)
         /// The new rate of hydration in bytes per second; nil means no limit.
-        case hydrationRate(UInt64?)
+        case hydrationRate(UInt64?, usesIdleDisk: Bool)
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
         /// Records the first accesses to chunks of these blobs. Unless the recording is passive, none of their chunks
