@@ -60,9 +60,12 @@ class Scene:
         pulled = node.pulled(image)
         return [pulled.get(layer.diff_id, {}).get("method") for layer in image.layers]
 
-    def seed(self, node, image, is_indexed=True):
+    def seed(self, node, image, is_indexed=True, is_started=True):
         """Leaves an image on a node as it is days after the pull, and resets the registry's counters."""
-        self.run(node, image)
+        if is_started:
+            self.run(node, image)
+        else:
+            node.containerd.pull(image)
         if is_indexed:
             node.await_attestations(image)
         self.fleet.restart(node)

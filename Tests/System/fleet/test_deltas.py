@@ -41,7 +41,8 @@ def test_deltas(scene):
     first, second, third = scene.nodes
     old, new = builds(scene, "private/deltas")
     for image in (old, new):
-        scene.run(first, image)
+        # A start would leave a trace of every file, and a replay takes no deltas on a fast link.
+        first.containerd.pull(image)
         first.await_attestations(image)
     prefetch(second, old)
     scene.fleet.restart(first, second)

@@ -167,7 +167,8 @@ def test_large_zstd(scene):
     first, second, third = scene.nodes
     layer = scene.layer(260 * MEBIBYTE, is_zstd=True)
     image = scene.image("large", layer)
-    scene.seed(first, image)
+    # A start would leave a trace of every file, whose replay completes the layer.
+    scene.seed(first, image, is_started=False)
     second.containerd.pull(image)
     equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
     assert "it has a trusted index" in second.text("explain", image.reference)
