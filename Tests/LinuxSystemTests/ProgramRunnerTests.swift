@@ -1,6 +1,6 @@
-import TestSupport
 import Glibc
 import LinuxSystem
+import TestSupport
 import Testing
 
 @Suite struct ProgramRunnerTests {

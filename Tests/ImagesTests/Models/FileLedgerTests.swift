@@ -1,8 +1,8 @@
-import LinuxSystem
-import Glibc
 import ChunkCore
 import Concurrency
+import Glibc
 import Integrity
+import LinuxSystem
 import TestSupport
 import Testing
 

@@ -1,7 +1,6 @@
 import ChunkCore
 import Glibc
 import LinuxSystem
-import Synchronization
 
 /// Carries out chunkd's requests about images, one at a time. So no image is mounted while it is being removed.
 final class ImageAdmin: Sendable {

@@ -1,6 +1,6 @@
-import Glibc
 import ChunkCore
 import Concurrency
+import Glibc
 import LinuxSystem
 import Synchronization
 
