@@ -152,4 +152,16 @@ import Testing
         budget.setMinFree(percent: 100)
         #expect(throws: SystemError.self) { try reservation.checkRoom(for: 100) }
     }
+
+    @Test func revocableCopiesDoNotKeepARequiredOneOut() {
+        let ledger = SpaceLedger(claims: [1: SpaceLedger.Claim(copy: 900, isRevocable: true)])
+        #expect(ledger.forRequired.shortfall(for: .init(copy: 100), free: 500, total: 1000) == 0)
+    }
+
+    @Test func anAbandonedCopyEarnsNoCredit() {
+        var claim = SpaceLedger.Claim(copy: 800, credit: SpaceCredit())
+        claim.release(.max)
+        claim.update { $0.copy = 800 }
+        #expect(claim.credit?.isUnproven(800) == true)
+    }
 }

@@ -28,6 +28,7 @@ package final class SpaceBudget: Sendable {
                     .shortfall(for: more, chunks: chunks, free: space.free, total: space.total)
                 guard lacking == 0 else { return false }
                 if !isRequired, !isRevocable { ledger.claims[id]?.credit = nil }
+                ledger.claims[id]?.isRevocable = isRevocable
                 ledger.claims[id]?.update { $0.copy += more.copy }
                 return true
             }
@@ -46,9 +47,7 @@ package final class SpaceBudget: Sendable {
 
         /// Returns bytes that have been written, or never will be. By default, that is all of them.
         package func release(_ bytes: UInt64 = .max) {
-            budget.withLedger { ledger in
-                ledger.claims[id]?.update { $0.copy -= min($0.copy, bytes) }
-            }
+            budget.withLedger { $0.claims[id]?.release(bytes) }
         }
     }
 

@@ -12,6 +12,7 @@ package struct SpaceLedger: Sendable {
         /// Nil for optional data that nothing checks after its admission, so that it keeps all its space.
         var credit: SpaceCredit?
         var isPreheat: Bool = false
+        var isRevocable: Bool = false
 
         var unwritten: UInt64 { layers.values.reduce(min(copy, maxSize)) { $0 + part(left, of: $1) } }
         var trustedShare: Double { credit?.share(of: unwritten) ?? 1 }
@@ -22,6 +23,12 @@ package struct SpaceLedger: Sendable {
             change(&self)
             let new: UInt64 = unwritten
             credit?.note(from: old, to: new)
+        }
+
+        /// Returns bytes of the copy. Giving up the rest is no progress that could support a later size.
+        mutating func release(_ bytes: UInt64) {
+            update { $0.copy -= min($0.copy, bytes) }
+            if copy == 0, credit != nil { credit = SpaceCredit() }
         }
     }
 
@@ -118,7 +125,10 @@ package struct SpaceLedger: Sendable {
         return ledger
     }
 
-    private var copies: UInt64 { claims.values.reduce(0) { $0 + min($1.copy, Self.maxSize) } }
+    /// Without revocable copies, which together may have declared more than the disk holds.
+    private var copies: UInt64 {
+        claims.values.filter { !$0.isRevocable }.reduce(0) { $0 + min($1.copy, Self.maxSize) }
+    }
 
     private static func part(_ share: Double, of size: UInt64) -> UInt64 { UInt64(Double(min(size, maxSize)) * share) }
 
