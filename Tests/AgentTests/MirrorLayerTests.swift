@@ -174,4 +174,17 @@ import Testing
             }
         }
     }
+
+    @Test func aDraftReservesOnlyItsRemainderAndStopsAtMinFree() throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-mirror")
+        defer { withExtendedLifetime(directory) {} }
+        let budget = SpaceBudget(directory: directory.path)
+        let cache = try BlobCache(directory: directory.path + "/m", quota: 0, budget: budget) { _ in }
+        let draft = try cache.beginUncached(size: 100_000)
+        try draft.takeSpace(60_000)
+        let unwritten: UInt64 = budget.unwritten(on: try FileSystemSpace(at: directory.path))
+        #expect(unwritten <= 40_000)
+        budget.setMinFree(percent: 100)
+        #expect(throws: BlobCache.NoRoom.disk) { try draft.takeSpace(40_000) }
+    }
 }

@@ -223,9 +223,14 @@ package final class BlobCache: Sendable {
         package let size: UInt64
         /// Nil if the blob will not be cached.
         fileprivate let path: String?
+        private let reservation: SpaceBudget.Reservation
         private let end: @Sendable () -> Void
 
-        fileprivate init(file: File, size: UInt64, path: String?, end: @escaping @Sendable () -> Void) {
+        fileprivate init(
+            file: File, size: UInt64, path: String?, _ reservation: SpaceBudget.Reservation,
+            end: @escaping @Sendable () -> Void
+        ) {
+            self.reservation = reservation
             self.file = file
             self.size = size
             self.path = path
@@ -234,6 +239,15 @@ package final class BlobCache: Sendable {
         deinit {
             if let path { unlink(path) }
             end()
+        }
+
+        /// Takes the space for the next write from the reservation. Throws if the disk no longer has it. It blocks.
+        func takeSpace(_ bytes: UInt64) throws {
+            do throws(SystemError) { try reservation.checkRoom(for: bytes) } catch {
+                if error.errno == ENOSPC { throw NoRoom.disk }
+                throw error
+            }
+            reservation.release(bytes)
         }
     }
 
@@ -258,10 +272,7 @@ package final class BlobCache: Sendable {
             let reservation: SpaceBudget.Reservation = try reserve(size)
             let path = "\(directory)/new/\(digest.hex).\(number)"
             let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW)
-            return Draft(file: file, size: size, path: path) { [weak self] in
-                reservation.release()
-                self?.unreserve(size)
-            }
+            return Draft(file: file, size: size, path: path, reservation) { [weak self] in self?.unreserve(size) }
         } catch {
             unreserve(size)
             throw error
@@ -271,13 +282,13 @@ package final class BlobCache: Sendable {
     /// Begins to write a blob outside the quota. Its file has no name, and ends with its last reader.
     func beginUncached(size: UInt64) throws -> Draft {
         let reservation: SpaceBudget.Reservation = try reserve(size)
-        return Draft(file: try File.scratch(in: directory + "/new"), size: size, path: nil) { reservation.release() }
+        return Draft(file: try File.scratch(in: directory + "/new"), size: size, path: nil, reservation) {}
     }
 
-    /// A lazy pull needs its config, also while only peers have it. Written bytes stay reserved, since the client stores
-    /// them too.
+    /// A lazy pull needs its config, also while only peers have it.
     private func reserve(_ size: UInt64) throws -> SpaceBudget.Reservation {
-        do throws(SystemError) { return try budget.reserve(size, isRequired: size <= Self.smallSize) } catch {
+        let isSmall: Bool = size <= Self.smallSize
+        do throws(SystemError) { return try budget.reserve(size, isRequired: isSmall, isRevocable: !isSmall) } catch {
             if error.errno == ENOSPC { throw NoRoom.disk }
             throw error
         }

@@ -190,7 +190,11 @@ extension MirrorService {
         try await dependencies.downloader.download(
             blob, of: reference, sharing: sharing, with: fetcher, on: disk,
             onSent: { [sent = dependencies.mirrorMetrics.sentToPeers] in sent.increment(by: $0) },
-            into: { try download.write($0, at: $1, to: file, isFromOrigin: $2) })
+            into: { [weak draft] bytes, offset, isFromOrigin in
+                // A disk thread may hold this closure for longer than a failed draft should exist.
+                try draft?.takeSpace(UInt64(bytes.count))
+                try download.write(bytes, at: offset, to: file, isFromOrigin: isFromOrigin)
+            })
         syncs.cancel()
         // The kernel reports a failed write only once.
         try await syncs.value
