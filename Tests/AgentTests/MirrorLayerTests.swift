@@ -187,4 +187,15 @@ import Testing
         budget.setMinFree(percent: 100)
         #expect(throws: BlobCache.NoRoom.disk) { try draft.takeSpace(40_000) }
     }
+
+    @Test func aNodeWithoutRoomForASpoolStillUsesPeers() async throws {
+        let image = try await push()
+        try await with(2) { nodes in
+            try await nodes[0].mirror.pull(image)
+            try await awaitHolder(of: image, at: nodes[1])
+            nodes[1].rig.exchange.budget.setMinFree(percent: 100)
+            try await nodes[1].mirror.pull(image)
+            #expect(nodes[1].mirror.bytes(from: "peer") >= UInt64(base.count))
+        }
+    }
 }

@@ -81,7 +81,13 @@ package struct BlobDownloader: Sendable {
         var spool: LayerSpool?
         if case .pieces(let unit) = sharing { spool = await exchange?.join([unit], from: source).pulls[0] }
         defer { spool?.end() }
-        var download = PieceDownload(table: PieceTable(blob), store: nil, source: source)
+        var unkept: UnkeptPieces?
+        if spool == nil, source.peers?.isAlone == false, case .pieces(let unit) = sharing {
+            unkept = UnkeptPieces(blob, of: unit)
+        }
+        if let unkept { await source.peers?.partTable.join([unkept]) }
+        defer { if let unkept { source.peers?.partTable.remove(unkept.parts.id, of: unkept) } }
+        var download = PieceDownload(table: PieceTable(blob), store: unkept, source: source)
         if let table = spool?.tables[blob.digest], table.blob.size == blob.size {
             download = PieceDownload(table: table, store: spool, source: source)
         } else if case .part(let part) = sharing {

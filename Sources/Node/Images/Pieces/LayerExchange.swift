@@ -49,7 +49,7 @@ package final class LayerExchange: Sendable {
 
     let cluster: ClusterNode
     private let work: WorkQueue
-    private let budget: SpaceBudget
+    let budget: SpaceBudget
     private let logger: Logger
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool

@@ -20,7 +20,7 @@ final class LayerSpool: PieceStore, PartProvider {
     }
 
     /// Number of late pieces after which the registry is asked first, since a pod waits for the image.
-    private static let maxLatePieces: Int = 2
+    static let maxLatePieces: Int = 2
 
     let parts: PartSet
     /// The repository, with the digest of the manifest, from which pieces are fetched for peers.
