@@ -148,14 +148,14 @@ import Testing
         }
     }
 
-    @Test func anotherRegistryMustServeACachedBlobOnce() async throws {
+    @Test(arguments: [true, false]) func anotherRegistryMustServeACachedBlobOnce(hasRecord: Bool) async throws {
         let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(1) { nodes in
             let mirror: MirrorRig = nodes[0].mirror
             let cache: BlobCache = mirror.endpoint.service.dependencies.cache
             let draft = try cache.begin(image.digests[1], size: 1000)
             try draft.file.writeAll(image.blobs[1], at: 0)
-            _ = try cache.commit(draft, image.digests[1], from: "other.example/app")
+            _ = try cache.commit(draft, image.digests[1], from: hasRecord ? "other.example/app" : nil)
             for _ in 0..<2 { #expect(try await mirror.blob(1, of: image).body == image.blobs[1]) }
             #expect(mirror.bytes(from: "registry") == 1000 && mirror.bytes(from: "cache") == 1000)
         }

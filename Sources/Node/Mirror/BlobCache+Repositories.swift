@@ -20,9 +20,9 @@ extension BlobCache {
         repositories(of: digest).first { $0.hasPrefix(registry + "/") }
     }
 
-    /// Whether only other registries have served the blob. Any registry can claim to have it.
+    /// Whether this registry is not known to have served the blob. Any registry can claim to have it.
     func isForeign(_ digest: Digest, to registry: String) -> Bool {
-        !repositories(of: digest).isEmpty && origin(of: digest, at: registry) == nil
+        origin(of: digest, at: registry) == nil
     }
 
     private func repositories(of digest: Digest) -> [String] {
