@@ -295,6 +295,7 @@ package struct LayerPuller: Sendable {
     func noteWritten(_ layer: OCIImage.Layer) {
         layers.noteObtained(layer.pair)
         layers.forget(layer.diffID)
+        layers.noteWritten(layer.diffID)
     }
 
     /// Gives the gate a whole layer. Returns the checkpoints where it can be entered.

@@ -94,12 +94,7 @@ struct ImagePuller {
         if !pieces.isEmpty, !manifest.isModel { offers?.begin(manifest, during: arriving) }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
-        let turnedLazy: Monitor<Set<Digest>> = Monitor([])
-        routes.lookForIndex = { [indexes] layer in
-            await indexes.replaceDownload(of: layer, in: manifest) {
-                turnedLazy.withLock { _ = $0.insert(layer.diffID) }
-            }
-        }
+        routes.lookForIndex = { [indexes] in await indexes.replaceDownload(of: $0, in: manifest) }
         routes.proofLimit = { try await access.proofLimit(of: $0, in: await loader.located(manifest)) }
         if !manifest.peerCopies.isEmpty, await earlier.exist(for: manifest) {
             routes.deltas = { [earlier] index, headers in
@@ -126,12 +121,12 @@ struct ImagePuller {
                 progress(sum, total)
             }
         }
-        let lazyLayers: Set<Digest> = turnedLazy.withLock { $0 }
-        let whole: [Digest] = missing.map(\.diffID).filter { !lazyLayers.contains($0) }
+        // This pull or another one may have turned a download lazy.
+        let whole: [Digest] = missing.map(\.diffID).filter { puller.layers.isWritten($0) }
         space.duplicates.notePulled(whole)
         var pulled = await loader.located(manifest)
         // `RegistryAccess` takes a layer with a reason for complete, and does not check that the agent can read it.
-        for layer in lazyLayers { pulled.fullReasons[layer] = nil }
+        for layer in missing where !whole.contains(layer.diffID) { pulled.fullReasons[layer.diffID] = nil }
         guard pulled.missingDiffIDs.isEmpty else {
             throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
         }

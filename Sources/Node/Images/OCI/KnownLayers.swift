@@ -43,6 +43,8 @@ package final class KnownLayers: Sendable {
         var checkpoints: [(layer: LayerPair, checkpoints: Checkpoints)] = []
         /// Pairs whose content this process has got from a repository, or on an indexer's word.
         var obtained: Set<LayerPair> = []
+        /// Layers that the gate last took in full, not by an index. They have the same limit as `obtained`.
+        var written: Set<Digest> = []
     }
 
     private let gate: GateClient
@@ -68,6 +70,7 @@ package final class KnownLayers: Sendable {
     func forget(_ diffID: Digest) {
         state.withLock { state in
             state.generation += 1
+            state.written.remove(diffID)
             guard state.layers.removeValue(forKey: diffID) != nil,
                 let at: Int = state.sizes.lastIndex(where: { $0.diffID == diffID })
             else { return }
@@ -99,6 +102,15 @@ package final class KnownLayers: Sendable {
             }
         }
         return data
+    }
+
+    func isWritten(_ diffID: Digest) -> Bool { state.withLock { $0.written.contains(diffID) } }
+
+    func noteWritten(_ diffID: Digest) {
+        state.withLock { state in
+            if state.written.count >= Self.maxObtained { state.written = [] }
+            state.written.insert(diffID)
+        }
     }
 
     func isObtained(_ pair: LayerPair) -> Bool { state.withLock { $0.obtained.contains(pair) } }

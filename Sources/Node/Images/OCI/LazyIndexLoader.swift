@@ -103,9 +103,7 @@ struct LazyIndexLoader: Sendable {
 
     /// Gives the gate a layer that is being downloaded, if the cluster store has its index by now. A peer must have all of
     /// the layer, or the registry would send the downloaded part again. Returns whether another call may help.
-    func replaceDownload(of layer: OCIImage.Layer, in manifest: ResolvedManifest, onReplaced: @Sendable () -> Void)
-        async -> Bool
-    {
+    func replaceDownload(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async -> Bool {
         guard layer.mayBeLazy, manifest.fullReasons[layer.diffID] == .noIndex, let key = manifest.layerKeys[layer.pair],
             let cluster = node.cluster, !cluster.isAlone
         else { return false }
@@ -121,7 +119,6 @@ struct LazyIndexLoader: Sendable {
         }
         switch await offer(layer, parts, source.reader(parts.parts)) {
         case .taken(let attestation, isNew: true):
-            onReplaced()
             var progress = Progress(manifest: await loader.located(manifest))
             progress.added = [layer.diffID]
             progress.shared[layer.diffID] = IndexDocument.Layer(layer, parts, attestation: attestation)
