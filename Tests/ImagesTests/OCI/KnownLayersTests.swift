@@ -33,6 +33,23 @@ import Testing
         #expect(offered() == nil)
     }
 
+    /// A pull skips the check of the agent's access only for a written layer.
+    @Test func aLayerThatIsTakenAnewNoLongerCountsAsWritten() throws {
+        let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
+        defer { withExtendedLifetime(directory) {} }
+        let content = try ContentStore(directory: directory.path + "/content")
+        let gate = try GateClient(
+            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
+            fetchQueue: FetchEventQueue(), logger: Logger(label: "test"))
+        let layers = KnownLayers(gate: gate, content: content, disk: try WorkQueue("test", threads: 1))
+        let layer: Digest = SHA256.hash([1])
+        #expect(!layers.isWritten(layer))
+        layers.noteWritten(layer)
+        #expect(layers.isWritten(layer))
+        layers.forget(layer)
+        #expect(!layers.isWritten(layer))
+    }
+
     /// Without its checkpoints, every read of a layer downloads it from the start.
     @Test func aLayerThatWasRemovedAndPulledAgainHasThemAfterARestart() async throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
