@@ -153,7 +153,7 @@ LONG = [
     Job("peers", 150, f"{PYTEST}/test_peers.py", ROOT),
     Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
         ROOT, downloads=True),
-    Job("fleet-zstd", 90, f"{PYTEST}/fleet -m long", ROOT),
+    Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),

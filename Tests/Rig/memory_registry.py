@@ -22,6 +22,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import rig
+
 OCI = "application/vnd.oci.image."
 # For the repositories `private/*`.
 LOGIN = {"username": "tenant", "password": "secret"}
@@ -114,6 +116,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         # Those among them that are the last 4 KiB of a larger blob, from which nodes derive a layer's key.
         self.sampled: collections.Counter[str] = collections.Counter()
         self.held: dict[str, threading.Event] = {}
+        # By digest and offset. See `holding_piece`.
+        self.held_pieces: dict[tuple[str, int], threading.Event] = {}
         # Of the private repositories whose password is not that of LOGIN.
         self.passwords: dict[str, str] = {}
         self.is_down = False
@@ -159,6 +163,19 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
             yield
         finally:
             released.set()
+
+    @contextlib.contextmanager
+    def holding_piece(self, layer: Layer, offset: int) -> Iterator[None]:
+        """The next response with more than 4 KiB from this offset trickles until the end. Silence would make a pull give up."""
+        released = self.held_pieces[layer.digest, offset] = threading.Event()
+        try:
+            yield
+        finally:
+            self.held_pieces.pop((layer.digest, offset), None)
+            released.set()
+
+    def await_held_piece(self) -> None:
+        rig.until(120, "the held piece is requested", lambda: not self.held_pieces)
 
     @contextlib.contextmanager
     def down(self) -> Iterator[None]:
@@ -207,13 +224,20 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if content is None:
             return self.respond(200 if self.path == "/v2/" else 404, {})
         status, headers, body, is_sample = 200, {}, memoryview(content), False
+        released = None
         if kind == "manifests":
             headers = {"Content-Type": json.loads(content)["mediaType"], "Docker-Content-Digest": digest(content)}
         elif span := re.fullmatch(r"bytes=(\d+)-(\d*)", self.headers["Range"] or ""):
             first, last = int(span[1]), min(int(span[2] or len(content)), len(content) - 1)
             status, headers, body = 206, {"Content-Range": f"bytes {first}-{last}/{len(content)}"}, body[first:last + 1]
             is_sample = 0 < first == len(content) - 4096 and len(body) == 4096
+            if self.command == "GET" and len(body) > 4096:
+                released = self.server.held_pieces.pop((name, first), None)
         self.respond(status, headers, len(body))
+        while released and len(body) > 4096 and not released.wait(0.25):
+            self.send_piece(body[:4096])
+            self.server.sent[name] += 4096
+            body = body[4096:]
         for start in range(0, len(body) if self.command == "GET" else 0, 1 << 18):
             piece = body[start:start + (1 << 18)]
             if self.server.rate:
