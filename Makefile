@@ -55,7 +55,7 @@ BUILT ?= .build/release
 
 .PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
 	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
-	simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
+	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -68,7 +68,7 @@ deps-%:
 	@scripts/install-deps $*
 
 test-tools bench bench-latency bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images chaos power-cuts \
-	bench-models many-images mutants chart units try-host try-kernel: deps-test
+	bench-cloud bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
@@ -130,6 +130,10 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
 	@$(RELEASE) --product chunksim
 	@Benchmarks/run fleet fleet-start simulated-fleet large-zstd large-memory
+	@Benchmarks/publish
+
+bench-cloud: release ## measure the first two nodes of a rollout beside the fastest containerd, with PyTorch and a cloud disk (root)
+	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop)
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)

@@ -49,6 +49,7 @@ class Unit:
 
 SECONDS, MICROSECONDS, MIB = Unit("s", 1, 2), Unit("µs", 1, 1), Unit("MiB", 1 << 20, 0)
 COPIES, PERCENT, RATE = Unit("copies", 1, 2), Unit("%", 1, 2), Unit("B/s", 1, 0)
+MILLISECONDS = Unit("ms", 0.001, 0)
 FINE_COPIES, COUNT = Unit("copies", 1, 3), Unit("", 1, 0)
 
 
@@ -61,7 +62,7 @@ class Row:
     unit: Unit = SECONDS
 
     def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
-        """`side` is `chunkd` or `baseline`."""
+        """`side` is `chunkd`, `baseline` or, in the cloud sections, `default`."""
         samples = section(self.section).get("samples", {}).get(self.sample, [])
         return [sample[side] for sample in samples if self.key in (sample[side] or {})]
 
@@ -70,6 +71,39 @@ class Row:
 
     def median(self, side: str = "chunkd") -> float:
         return statistics.median(self.values(side))
+
+
+@dataclass(frozen=True)
+class CloudCase:
+    title: str
+    image: str
+    has_cloud_disk: bool = False
+
+    def section(self, engine: str) -> str:
+        return f"cloud-{self.image}{'-disk' if self.has_cloud_disk else ''}-{engine}"
+
+    def starts(self, engine: str) -> list[Row]:
+        return [Row(f"{self.title}: {sample} node", self.section(engine), sample) for sample in ("first", "second")]
+
+    def details(self, engine: str) -> list[Row]:
+        name = self.section(engine)
+        return [
+            Row("First node", name, "first"),
+            Row("Until the index exists", name, "index"),
+            Row("Second node", name, "second"),
+            Row("Until it has the whole image", name, "complete"),
+            Row("A neighbor's fsync meanwhile, p99", name, "second", "fsync_p99_seconds", MILLISECONDS),
+            Row("Its longest fsync", name, "second", "fsync_longest_seconds", MILLISECONDS),
+            Row("Registry traffic for both nodes", name, "costs", "copies", COPIES),
+            Row("Peak memory: agent", name, "costs", "agent_bytes", MIB),
+            Row("Peak memory: chunkgate and chunksnap", name, "costs", "gate_bytes", MIB),
+            Row("Peak memory: indexer", name, "costs", "indexer_bytes", MIB),
+        ]
+
+
+TORCH = CloudCase("PyTorch", "torch")
+CLOUD_CASES = [CloudCase("Python", "python"), TORCH, CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)]
+CLOUD_ENGINES = ["fanotify", "loop"]
 
 
 def of_images(title: str, sample: str) -> list[Row]:

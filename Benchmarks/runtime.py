@@ -18,15 +18,18 @@ class Runtime:
 
     def __init__(self, testbed: Testbed, node: int, snapshotter: str) -> None:
         self.testbed, self.node, self.snapshotter = testbed, node, snapshotter
-        rig.run(f"{nodes.SCRIPTS}/containerd", "start", node, snapshotter, timeout=60)
+        hosts = testbed.node_directory(node) / "containerd/hosts" / testbed.registry.host
+        hosts.mkdir(parents=True, exist_ok=True)
+        url = f"http://{testbed.registry.host}"
+        (hosts / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\ncapabilities = ["pull", "resolve"]\n')
+        self.start_containerd()
         self.containerd = cri.of_node(f"{nodes.DIRECTORY}/n{node}", snapshotter)
         self.pod, self.pod_config = self.containerd.pod()
         # The directory in which containerd keeps the last container's root file system and process ID.
         self.bundle = Path()
-        hosts = Path(self.containerd.directory, "hosts", testbed.registry.host)
-        hosts.mkdir(exist_ok=True)
-        url = f"http://{testbed.registry.host}"
-        (hosts / "hosts.toml").write_text(f'server = "{url}"\n[host."{url}"]\ncapabilities = ["pull", "resolve"]\n')
+
+    def start_containerd(self) -> None:
+        rig.run(f"{nodes.SCRIPTS}/containerd", "start", self.node, self.snapshotter, timeout=60)
 
     def pull(self, image: Image) -> float:
         """Returns the seconds that it took."""

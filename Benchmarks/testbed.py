@@ -28,16 +28,18 @@ class Testbed:
     """Every round gets its own, so that no node remembers an image, its access order or the registry's speed."""
 
     def __init__(self, bench: Bench, count: int, shape: Shape, engine: str | None = None, settings: str = "",
-                 programs: str | None = None) -> None:
+                 programs: str | None = None, zones: str = "a b") -> None:
         self.bench, self.count, self.shape, self.settings = bench, count, shape, settings
         self.variables = {"CHUNKD_PROGRAMS": programs or rig.PROGRAMS} | ({"CHUNKD_ENGINE": engine} if engine else {})
+        self.zones = zones
         self.directory = Path(nodes.DIRECTORY)
 
     def __enter__(self) -> "Testbed":
         settings = Path(rig.WORK, "settings.yaml")
         settings.write_text(f"snapshotter.enabled: true\n{self.settings}\n")
         try:
-            self.run(SCRIPTS / "up", self.count, CHUNKD_SETTINGS=str(settings), CHUNKD_ZONES="a b", CHUNKD_CLUSTER_OWNER=str(os.getpid()))
+            self.run(SCRIPTS / "up", self.count, CHUNKD_SETTINGS=str(settings), CHUNKD_ZONES=self.zones,
+                     CHUNKD_CLUSTER_OWNER=str(os.getpid()))
             # The gates trust this file for indexes; the agents have their own copies of the cluster's CA.
             shutil.copyfile(f"{self.bench.pki}/ca.crt", self.directory / "pki/ca.crt")
             self.registry = ShapedRegistry(self.bench.storage, self.shape, in_cluster=True)
@@ -100,13 +102,13 @@ class Testbed:
             kinds[kind] = kinds.get(kind, 0) + source["bytes"]
         return kinds
 
-    def wait_until_complete(self, node: int) -> None:
+    def wait_until_complete(self, node: int, seconds: float = 300) -> None:
         def is_complete() -> bool:
             # Each question takes CPU time from the nodes.
             time.sleep(0.3)
             blobs = [blob for image in self.control(node, "images")["images"] for blob in image["blobs"]]
             return bool(blobs) and all(blob["graduated"] for blob in blobs)
-        rig.until(300, f"node {node} has the whole image", is_complete)
+        rig.until(seconds, f"node {node} has the whole image", is_complete)
 
     def drop_page_cache(self, node: int) -> None:
         """Of all that the node stores, but not of the file systems that it has mounted."""

@@ -15,6 +15,8 @@ from rig.archive import Archive, make_merged_usr
 PROGRAMS = Path(__file__).resolve().parent / "programs"
 BASE = "base-files bash coreutils dash findutils grep libc-bin sed tar"
 MEDIA_TYPE = "application/vnd.oci.image."
+# gzip needs more than a minute per GiB. igzip's highest level is several times as fast, and also writes a single stream.
+LARGEST_FOR_GZIP = 4 << 30
 TOMCAT = ":".join(f"/usr/share/java/tomcat10-{name}.jar" for name in ("embed-core", "annotations-api"))
 
 
@@ -55,6 +57,11 @@ RECIPES = {
         Layer(script=f"python3 -m compileall -q -x /tests/ /{SITE_PACKAGES} >&2",
               wheels="tensorflow==2.20.0 numpy scipy pandas pyarrow polars scikit-learn numba matplotlib opencv-python-headless boto3"),
         "app.py", ["python3", "/app/app.py"]),
+    # About 3 GiB compressed, most of it CUDA's libraries. The wheels have a few files for newer Pythons, which do not compile.
+    "torch": Recipe(
+        Layer("python3 libstdc++6", COMPILE_PYTHON),
+        Layer(script=f"python3 -m compileall -qq -x /tests/ /{SITE_PACKAGES} || true", wheels="torch==2.6.0 transformers==4.51.3"),
+        "serve.py", ["python3", "/app/serve.py"]),
     "node": Recipe(Layer("nodejs npm"), Layer("node-express"), "app.js", ["node", "/app/app.js"]),
     "jvm": Recipe(
         Layer("openjdk-17-jdk-headless", "ln -s /usr/lib/jvm/java-17-*/bin/java* /usr/bin; java -Xshare:dump"),
@@ -140,7 +147,8 @@ class Builder:
 
     def add_archive(self, tar: Path) -> None:
         self.diff_ids.append(digest(tar))
-        rig.run("gzip", "--no-name", tar, timeout=3600)
+        compressor = ["igzip", "-3", "--rm"] if tar.stat().st_size > LARGEST_FOR_GZIP else ["gzip"]
+        rig.run(*compressor, "--no-name", tar, timeout=3600)
         self.layers.append(self.add_blob(tar.with_suffix(".gz"), "layer.v1.tar+gzip"))
 
     def add_document(self, kind: str, **fields: Any) -> dict[str, Any]:

@@ -23,6 +23,7 @@ class Shape:
 UNLIMITED = Shape()
 # An object store gives one connection about 90 MB/s.
 DISTANT = Shape(50, 90_000_000)
+REGIONAL = Shape(20, 90_000_000)
 DISTANT_GIGABIT = Shape(50, 90_000_000, 125_000_000)
 
 

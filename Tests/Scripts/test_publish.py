@@ -56,6 +56,18 @@ class Publish(unittest.TestCase):
         text, _ = self.publish()
         self.assertNotRegex(text, r"(?i)\b(targets?|missed|unreliable)\b|round failed")
 
+    def test_a_rollout_appears_once_any_of_its_sections_is_measured(self) -> None:
+        for path in self.results.glob("cloud-*.json"):
+            path.unlink()
+        self.assertNotIn("fastest containerd", self.publish()[0])
+        samples = [{"chunkd": {"seconds": seconds, "image_bytes": 1 << 30}, "baseline": {"seconds": 60}, "default": default}
+                   for seconds, default in [(20, {"seconds": 100}), (40, None)]]
+        section = {"machine": "m", "chunkd": "c", "containerd": "2.1", "pigz": "2", "samples": {"first": samples}}
+        (self.results / "cloud-torch-loop.json").write_text(json.dumps(section))
+        text, _ = self.publish()
+        for title in ("PyTorch: first node", "First node"):
+            self.assertIn(f"| {title} | `loop` | 30.00 s (20.00–40.00) | 60.00 s | 0.50 | 100.00 s | 2 |", text)
+
     def test_it_needs_no_results(self) -> None:
         shutil.rmtree(self.results)
         self.assertIn("Not measured.", self.publish()[0])

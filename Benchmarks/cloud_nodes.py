@@ -1,0 +1,104 @@
+"""Nodes of a testbed with containerd 2: with its defaults, at its fastest, and as the chart sets it up."""
+
+import functools
+import grp
+import json
+import os
+import shutil
+import tarfile
+from pathlib import Path
+
+import rig
+from bench import Bench, Image
+from rig import images
+from runtime import Runtime
+from testbed import SCRIPTS, Testbed
+
+DEFAULT = """version = 3
+root = "{directory}/root"
+state = "{directory}/state"
+disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
+grpc.address = "{directory}/containerd.sock"
+[plugins."io.containerd.cri.v1.images"]
+snapshotter = "{snapshotter}"
+pinned_images.sandbox = "{pause}"
+registry.config_path = "{directory}/hosts"
+[plugins."io.containerd.cri.v1.runtime"]
+disable_apparmor = true
+restrict_oom_score_adj = true
+cni.conf_dir = "{directory}/cni"
+containerd.runtimes.runc = {{ runtime_type = "io.containerd.runc.v2", options.Root = "{directory}/runc" }}
+[plugins."io.containerd.transfer.v1.local"]
+config_path = "{directory}/hosts"
+"""
+# containerd 2.1 ignores `max_concurrent_unpacks`.
+FASTEST = DEFAULT + """max_concurrent_downloads = 10
+concurrent_layer_fetch_buffer = 33554432
+max_concurrent_unpacks = 4
+unpack_config = [{{ platform = "linux", snapshotter = "erofs", differ = "erofs" }}]
+[plugins."io.containerd.service.v1.diff-service"]
+default = ["erofs", "walking"]
+[plugins."io.containerd.differ.v1.erofs"]
+mkfs_options = ["--sort=none"]
+"""
+HOSTS_FOR_AGENT = Path(rig.WORK, "hosts-for-agent")
+# What `containerd.defaultSnapshotter` implies in the chart.
+CHART_SETTINGS = "\n".join(f"{name}: {json.dumps(value)}" for name, value in {
+    "gate": {"agentAwayDeadline": "10m"}, "mirror": {"enabled": True, "registries": "*", "quota": "2GiB"},
+    "hostsDir": str(HOSTS_FOR_AGENT), "credentials": {"fromPulls": "disk"},
+    "indexer": {"store": "cluster", "address": "10.77.0.2:4713"}}.items())
+
+
+@functools.cache
+def pause(bench: Bench) -> Image:
+    """mkfs.erofs refuses the pause image of `cluster/containerd`, whose archive has no end marker."""
+    builder = images.Builder(Path(rig.WORK, "pause"))
+    (builder.destination / "blobs/sha256").mkdir(parents=True)
+    with tarfile.open(builder.destination / "layer", "w") as archive:
+        archive.add("/bin/busybox", "busybox")
+    builder.add_archive(builder.destination / "layer")
+    builder.write(["/busybox", "sleep", "100000"])
+    bench.push(builder.destination, "pause", "1")
+    return bench.pushed["pause", "1"]
+
+
+@functools.cache
+def fastest_path() -> str:
+    """The directory of a recent mkfs.erofs."""
+    if not shutil.which("igzip") or os.environ.get("CONTAINERD_DISABLE_IGZIP"):
+        raise rig.Failed("the baseline needs igzip: run make deps, and unset CONTAINERD_DISABLE_IGZIP")
+    return str(rig.run(SCRIPTS / "kubernetes/programs", "erofs").strip())
+
+
+class CloudRuntime(Runtime):
+    """The snapshotter selects the configuration: `overlayfs` the default, `erofs` the fastest, and `chunkd` the chart's."""
+
+    def start_containerd(self) -> None:
+        # `start` writes a configuration of its own, and `restart` keeps the one that it finds.
+        self.testbed.run(SCRIPTS / "containerd", "start", self.node)
+        directory = self.testbed.node_directory(self.node) / "containerd"
+        is_fastest, config = self.snapshotter == "erofs", directory / "config.toml"
+        config.write_text((FASTEST if is_fastest else DEFAULT).format(
+            directory=directory, snapshotter="erofs" if is_fastest else "overlayfs",
+            pause=pause(self.testbed.bench).reference(self.testbed.registry.host)))
+        if self.snapshotter == "chunkd":
+            self.install(directory)
+        variables = {"PATH": f"{fastest_path()}:{os.environ['PATH']}"} if is_fastest else {"CONTAINERD_DISABLE_IGZIP": "1"}
+        self.testbed.run(SCRIPTS / "containerd", "restart", self.node, **variables)
+
+    def install(self, directory: Path) -> None:
+        """Derives containerd's configuration and hosts files with the installer's own commands."""
+        node, config, settings = directory.parent, directory / "config.toml", directory / "settings"
+        settings.write_text(f"SOCKET={node}/run/snapshotter.sock\nSTATE_DIR={node}/state\nHOSTS_DIR=\nCLASS=false\nDEFAULT=true\n")
+        config.write_text(rig.run("containerd", "--config", config, "config", "dump"))
+        config.write_text(rig.run(f"{rig.PROGRAMS}/chunksnap", "installer", "config", "derive", config, settings))
+        own = (directory / "hosts").rename(directory / "certs.d")
+        self.testbed.run(SCRIPTS / "exec", self.node, "mirror", "derive", "--root", "/", "--from", own, "--for-containerd",
+                         directory / "hosts", "--for-agent", HOSTS_FOR_AGENT, "--group", grp.getgrnam("chunkd").gr_gid)
+
+
+def start_indexer(testbed: Testbed) -> int:
+    """Returns its process ID. The gates trust it from then on, and no longer the pipeline's signer."""
+    shutil.copyfile(testbed.node_directory(1) / "tls/ca.crt", testbed.directory / "pki/ca.crt")
+    testbed.run(SCRIPTS / "indexer", "start", "cluster")
+    return int((testbed.directory / "indexer.pid").read_text())

@@ -1,0 +1,131 @@
+"""The first two nodes of a rollout with the chart's settings, beside containerd at its fastest and with its defaults."""
+
+import contextlib
+import datetime
+import functools
+import json
+import os
+import re
+import shutil
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import cloud_disk
+import hosts
+import rig
+from bench import Bench, Image
+from cloud_nodes import CHART_SETTINGS, CloudRuntime, start_indexer
+from report import Run, show
+from rig import usage
+from rig.shaped import REGIONAL
+from rows import CloudCase
+from testbed import Testbed
+
+FIRST, SECOND = 1, 2
+TIMEOUT = 900
+
+
+def busy_seconds() -> float:
+    """CPU time of the whole machine."""
+    user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split()[1:8])
+    return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
+
+
+@contextlib.contextmanager
+def cold_start(runtime: CloudRuntime, image: Image, case: CloudCase) -> Iterator[tuple[Run, float]]:
+    """Yields the result and the time at which the pull began. On a cloud disk, the neighbor runs until the block ends."""
+    testbed, node = runtime.testbed, runtime.node
+    usage.prepare(image.blobs, min(8 * image.size, 10 * usage.GIBIBYTE))
+    received, cpu = testbed.received_bytes(node), busy_seconds()
+    with cloud_disk.neighbor(testbed.node_directory(node)) if case.has_cloud_disk else contextlib.nullcontext(Run()) as fsyncs:
+        began = time.time()
+        pulled, ran = runtime.pull(image), runtime.run(image)
+        run: Run = {"seconds": round(pulled + ran, 3), "pull_seconds": round(pulled, 3), "cpu_seconds": round(busy_seconds() - cpu, 2),
+                    "image_bytes": image.size, "received_bytes": testbed.received_bytes(node) - received}
+        yield run, began
+    run |= fsyncs
+
+
+def registry_traffic(testbed: Testbed, image: Image) -> Run:
+    sizes = [found.size for found in testbed.registry.responses(0, time.monotonic()) if image.repository in found.path]
+    return {"copies": round(sum(sizes) / image.size, 4), "requests": len(sizes)}
+
+
+@functools.cache
+def baseline(bench: Bench, case: CloudCase, snapshotter: str, _round: int) -> Run:
+    """The sections of one run that differ only in the engine share it."""
+    image = bench.real_image(case.image, is_indexed=False)
+    with cloud_disk.new_disk(case.has_cloud_disk), Testbed(bench, 1, REGIONAL) as testbed:
+        with cold_start(CloudRuntime(testbed, FIRST, snapshotter), image, case) as (run, _):
+            run |= registry_traffic(testbed, image)
+        # After a conflict in its settings, containerd silently pulls without its transfer service, and so without ranges.
+        if snapshotter == "erofs" and run["requests"] <= len(image.blobs) + 3:
+            raise rig.Failed("containerd did not fetch layers in ranges")
+    return show(f"containerd with {snapshotter}", run)
+
+
+def await_index(testbed: Testbed, image: Image) -> float:
+    """The time at which the indexer logged it, which may be before the first start has ended."""
+    def lines() -> list[str]:
+        logged = (testbed.directory / "indexer.log").read_text().split("\n")[:-1]
+        return [line for line in logged if image.repository in line and re.search("index created|indexing failed", line)]
+
+    rig.until(TIMEOUT, "the image is indexed", lines)
+    if "indexing failed" in (line := lines()[0]):
+        raise rig.Failed(line)
+    return datetime.datetime.fromisoformat(json.loads(line)["time"]).timestamp()
+
+
+def require_engine(testbed: Testbed, node: int, image: Image, engine: str) -> None:
+    if (chosen := testbed.control(node, "stat")["reads"]["engine"]) != hosts.NAMES[engine]:
+        raise rig.Failed(f"expected {engine}, and chunkgate uses {chosen}")
+    if image.repository not in json.dumps(testbed.control(node, "images")):
+        raise rig.Failed(f"chunkd left {image.repository} to containerd")
+
+
+def peak_memory(testbed: Testbed, indexer: int) -> Run:
+    """Of the node that needed more."""
+    peaks = [[rig.memory(pid)["VmHWM"] << 10 for pid in testbed.daemons(node)] for node in (FIRST, SECOND)]
+    return {"agent_bytes": max(agent for agent, *_ in peaks), "gate_bytes": max(sum(others) for _, *others in peaks),
+            "indexer_bytes": rig.memory(indexer)["VmHWM"] << 10}
+
+
+def keep_logs(testbed: Testbed, section: str) -> None:
+    kept = Path(rig.TOP, ".build/logs", section)
+    kept.mkdir(parents=True, exist_ok=True)
+    for log in [*testbed.directory.glob("n*/*.log"), *testbed.directory.glob("indexer.log")]:
+        shutil.copy(log, kept / f"{log.parent.name}-{log.name}")
+
+
+def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> dict[str, Run]:
+    """The results by the name of their sample."""
+    indexer = start_indexer(testbed)
+    runtimes = {node: CloudRuntime(testbed, node, "chunkd") for node in (FIRST, SECOND)}
+    with cold_start(runtimes[FIRST], image, case) as (first, began):
+        require_engine(testbed, FIRST, image, engine)
+    index = {"seconds": round(await_index(testbed, image) - began, 3)}
+    testbed.wait_until_complete(FIRST, TIMEOUT)
+    testbed.drop_page_cache(FIRST)
+    with cold_start(runtimes[SECOND], image, case) as (second, began):
+        require_engine(testbed, SECOND, image, engine)
+        testbed.wait_until_complete(SECOND, TIMEOUT)
+        complete = {"seconds": round(time.time() - began, 3), "sources": testbed.bytes_by_source(SECOND)}
+    return {"first": first, "index": index, "second": second, "complete": complete,
+            "costs": registry_traffic(testbed, image) | peak_memory(testbed, indexer)}
+
+
+def measure(case: CloudCase, engine: str, bench: Bench) -> None:
+    image = bench.real_image(case.image, is_indexed=False)
+    with (cloud_disk.new_disk(case.has_cloud_disk),
+          Testbed(bench, 2, REGIONAL, engine=engine, settings=CHART_SETTINGS, zones="a") as testbed):
+        try:
+            results = {name: show(name, run) for name, run in roll_out(testbed, image, case, engine).items()}
+        finally:
+            keep_logs(testbed, case.section(engine))
+    # No ratio depends on the default configuration, which takes the longest, so only the first round has it.
+    sides = [baseline(bench, case, "erofs", bench.round), baseline(bench, case, "overlayfs", 0) if bench.round == 0 else None]
+    for name, run in results.items():
+        # Without chunkd, each of the two nodes downloads the image.
+        fastest, default = ({"copies": 2 * side["copies"]} if side and name == "costs" else side for side in sides)
+        bench.samples.setdefault(name, []).append({"chunkd": run, "baseline": fastest, "default": default})
