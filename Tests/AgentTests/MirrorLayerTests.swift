@@ -148,14 +148,27 @@ import Testing
         }
     }
 
-    @Test(arguments: [true, false]) func anotherRegistryMustServeACachedBlobOnce(hasRecord: Bool) async throws {
+    @Test(arguments: [true, false]) func aBlobOfUnknownOriginNeedsMatchingSamples(matches: Bool) async throws {
+        let image = try await OCIImage.push(to: registry, "app", layers: [1000])
+        try await with(1) { nodes in
+            let mirror: MirrorRig = nodes[0].mirror
+            let cache: BlobCache = mirror.endpoint.service.dependencies.cache
+            let draft = try cache.begin(image.digests[1], size: 1000)
+            try draft.file.writeAll(matches ? image.blobs[1] : image.blobs[1].map { ~$0 }, at: 0)
+            _ = try cache.commit(draft, image.digests[1], from: nil)
+            #expect(try await mirror.blob(1, of: image).body == image.blobs[1])
+            #expect(mirror.bytes(from: "cache") == (matches ? 1000 : 0))
+        }
+    }
+
+    @Test func anotherRegistryMustServeACachedBlobOnce() async throws {
         let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(1) { nodes in
             let mirror: MirrorRig = nodes[0].mirror
             let cache: BlobCache = mirror.endpoint.service.dependencies.cache
             let draft = try cache.begin(image.digests[1], size: 1000)
             try draft.file.writeAll(image.blobs[1], at: 0)
-            _ = try cache.commit(draft, image.digests[1], from: hasRecord ? "other.example/app" : nil)
+            _ = try cache.commit(draft, image.digests[1], from: "other.example/app")
             for _ in 0..<2 { #expect(try await mirror.blob(1, of: image).body == image.blobs[1]) }
             #expect(mirror.bytes(from: "registry") == 1000 && mirror.bytes(from: "cache") == 1000)
         }

@@ -25,7 +25,7 @@ extension BlobCache {
         origin(of: digest, at: registry) == nil
     }
 
-    private func repositories(of digest: Digest) -> [String] {
+    func repositories(of digest: Digest) -> [String] {
         let bytes: [UInt8]? = tolerating("cannot read the repositories of a mirrored blob", mayBeMissing: true) {
             try File(path: repositoriesPath(digest), flags: O_RDONLY | O_NOFOLLOW).contents(limit: Self.maxRepositories)
         }

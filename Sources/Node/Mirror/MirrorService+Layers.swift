@@ -89,6 +89,24 @@ extension MirrorService: LocalBlobs {
         return cachedBytes(0..<config.size, of: config).flatMap { SHA256.hash($0) == config.digest ? $0 : nil }
     }
 
+    /// Releases up to 0.3.0 recorded no origin on a node without peers. A repository becomes the origin of such a blob by
+    /// serving its middle and its end. Otherwise the blob is downloaded again.
+    func learnOrigin(of blob: Descriptor, from repository: Reference, _ access: MirrorAccess) async {
+        let cache: BlobCache = dependencies.cache
+        guard await dependencies.disk.run({ cache.repositories(of: blob.digest).isEmpty }) else { return }
+        for range in [blob.size / 2, blob.size].map(LayerKey.sampleRange) where !range.isEmpty {
+            guard
+                let served = try? await access.client.blob(blob, range: range, of: repository, bypassingCaches: false),
+                await dependencies.disk.run({ self.cachedBytes(range, of: blob) }) == served
+            else { return }
+        }
+        await dependencies.disk.run {
+            _ = tolerating("cannot record the origin of a mirrored blob") {
+                try cache.note(blob.digest, in: repository.name)
+            }
+        }
+    }
+
     /// The bytes that a repository must serve for the right to a cached layer. Nil if no sample gives it that right,
     /// because of the policy, or because the layer came from another registry. It blocks.
     private func sample(of blob: Descriptor, for repository: Reference) -> [UInt8]? {

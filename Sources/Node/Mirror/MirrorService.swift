@@ -276,6 +276,8 @@ final class MirrorService: HTTPResponder {
     ) async throws(MirrorDownloads.Refusal) -> MirrorBytes {
         let disk = dependencies.disk
         let isCached: Bool = dependencies.cache.has(digest, size: size)
+        let blob = Descriptor(mediaType: "", digest: digest, size: size)
+        if isCached { await learnOrigin(of: blob, from: reference, access) }
         if isCached, await !isForeign(digest, to: reference) {
             guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
             if let lease = await open(digest, size: size, trust: Self.diskTrust) {
@@ -285,7 +287,6 @@ final class MirrorService: HTTPResponder {
         }
         // A request that was cancelled while the blob was being hashed must not download it again.
         if Task.isCancelled { throw .failed(.stopping) }
-        let blob: Descriptor = Descriptor(mediaType: "", digest: digest, size: size)
         let running: MirrorDownloads.Running
         do throws(MirrorDownloads.Refusal) {
             running = try download(blob, image, reference, access, replacesCached: isCached)
