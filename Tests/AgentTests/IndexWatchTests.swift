@@ -24,6 +24,7 @@ struct IndexWatchTests {
             events.withLock { $0.append($0.isEmpty ? "no index" : "offered") }
             if events.withLock({ $0.count }) == 1 { return true }
             _ = await Wait.eventually(.seconds(30)) { events.withLock { $0.contains("lost") } }
+            // Slow on purpose, so that a cancellation would arrive first.
             try? await Task.sleep(for: .milliseconds(20))
             events.withLock { $0.append(Task.isCancelled ? "cancelled" : "stored") }
             return false

@@ -133,7 +133,7 @@ extension EndToEnd {
                 let record = [UInt8](repeating: 1, count: 1 << 20)
                 while !isOver.withLock({ $0 }), (try? log.writeAll(record, at: 0)) != nil, (try? log.dataSync()) != nil
                 {
-                    usleep(10_000)
+                    usleep(10_000)  // The neighbor leaves some of the disk unused.
                 }
             }
             defer {
