@@ -18,8 +18,9 @@ struct GateSupervisor: ~Copyable {
     private var signalLeft: Int32?
     private let signals: Signals
     private var log: SupervisorLog
+    /// Installers wait until systemd has every memory file named `chunkgate-…`, and it does not get this one.
     private let errors = SupervisorErrors(
-        file: tolerating("keeper: cannot publish its error count") { try File.memory(name: "chunkgate-errors") })
+        file: tolerating("keeper: cannot publish its error count") { try File.memory(name: "error-count") })
 
     init(
         stateDirectory: String, kept: KeptFiles, starter: WorkerStarter, denyAfterMilliseconds: Int,
