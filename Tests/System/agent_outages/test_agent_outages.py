@@ -48,8 +48,8 @@ def busybox_layer():
 class Image:
     """Has the file `data` above `base`, by default a layer with busybox that the images share."""
 
-    def __init__(self, node, name, is_indexed=True, base=None):
-        data = node.publisher.random.randbytes(4 << 20)
+    def __init__(self, node, name, is_indexed=True, base=None, size=4 << 20):
+        data = node.publisher.random.randbytes(size)
         pushed = node.publisher.push(name, [base or node.base, images.tar_layer({"data": data})])
         if is_indexed:
             node.publisher.index(pushed)
@@ -213,15 +213,18 @@ def test_foreign_listener(node):
 
 def test_frozen_agent(node):
     """One pull is in the middle of a layer, one waits for the agent's own download, and one begins after the freeze."""
-    first, streaming = Image(node, "first"), Image(node, "chunkd/unpacked", is_indexed=False)
+    first, streaming = Image(node, "first"), Image(node, "chunkd/unpacked", is_indexed=False, size=8 << 20)
     downloading, new = Image(node, "downloading", is_indexed=False), Image(node, "new")
     node.pull(first)
     node.complete(first)
-    with node.registry.holding(streaming.layer), node.registry.holding(downloading.layer):
-        pulls = [node.begin_pull(streaming), node.begin_pull(downloading)]
+    # The mirror passes on whole pieces of 4 MiB.
+    with node.registry.holding(streaming.layer, after=6 << 20), node.registry.holding(downloading.layer):
+        pulls = [node.begin_pull(streaming)]
         ingests = node.directory / "containerd/root/io.containerd.content.v1.content/ingest"
+        rig.until(TIMEOUT, "containerd has a piece", lambda: any(file.stat().st_size > 1 << 20 for file in ingests.glob("*/data")))
+        pulls.append(node.begin_pull(downloading))
         rig.until(TIMEOUT, "both downloads are under way", lambda: node.registry.waiting[downloading.layer]
-                  and node.registry.waiting[streaming.layer] and any(file.stat().st_size for file in ingests.glob("*/data")))
+                  and node.registry.waiting[streaming.layer])
         os.kill(node.pid("agent"), signal.SIGSTOP)
         written = [file.read_text() for file in ingests.glob("*/ref")]
     try:
