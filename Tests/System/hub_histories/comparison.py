@@ -55,6 +55,9 @@ def faults(history: History, versions: list[bytes], expected: Outcome, found: Ou
         is_comparable = not fetch.meanwhile or found.has_paused and expected.has_paused
         if (fetch.has("cut") or fetch.has("restart")) and any(error in found.error for error in NOT_RETRIED):
             is_comparable = False
+        # aria2 resolves the branch again for a new connection, and refuses another size. Timing decides whether it keeps an old link.
+        if fetch.client.function == "aria2" and fetch.has("move") and found.error.startswith("OSError: status 8:"):
+            is_comparable = False
         if not expected.error and (found.error == "it does not end" or is_comparable and not is_allowed):
             yield "fails"
         return

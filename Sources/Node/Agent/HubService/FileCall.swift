@@ -12,7 +12,7 @@ struct FileCall: Sendable {
     private static let maxRelayed: Int = 8 << 20
     /// Headers and footers are no larger. Their readers often want nothing else.
     private static let maxHeader: Int = 1 << 20
-    /// They resume at the target of a redirect, so a branch that moves does not give them parts of two files.
+    /// They reuse the target of a redirect, which stays at one commit. After an error, only wget does.
     private static let redirectedAgents: [String] = ["Wget/", "aria2/"]
 
     let call: ServerRequest
