@@ -85,6 +85,7 @@ CASES
     reported "root is an older copy.*the program directory is an older copy"
     power_off
     restore new:chunkd new:containerd lost:chunkd/gate
+    cp "$work/new/generation" "$work/disk/chunkd.generation"
     rm -r "$root/opt/chunkd"
     boot
     await is_plain
