@@ -19,7 +19,7 @@ struct IndexWatchTests {
     }
 
     @Test func theLookThatEndsADownloadIsCompletedFirst() async {
-        let events: Monitor<[String]> = Monitor([])
+        let events = Monitor<[String]>([])
         let watch = IndexWatch(backoff: Backoff(first: .milliseconds(1), limit: .milliseconds(1))) {
             events.withLock { $0.append($0.isEmpty ? "no index" : "offered") }
             if events.withLock({ $0.count }) == 1 { return true }

@@ -90,7 +90,7 @@ final class MirrorDownloads: Sendable {
     /// When each failed blob may be tried again. Its lock also makes looking for a download and starting it one step.
     private let failures: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
     /// Finished downloads that the cache had no room for.
-    private let uncached: Mutex<[Digest: Running]> = Mutex([:])
+    private let uncached = Mutex<[Digest: Running]>([:])
     private let cache: BlobCache
     private let slots: MirrorSlots
 

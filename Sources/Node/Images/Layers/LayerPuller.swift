@@ -258,7 +258,7 @@ package struct LayerPuller: Sendable {
         _ layer: OCIImage.Layer, _ download: PieceDownload, _ routes: DownloadContext,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
-        let remaining: Monitor<UInt64> = Monitor(layer.descriptor.size)
+        let remaining = Monitor<UInt64>(layer.descriptor.size)
         let watch = IndexWatch {
             guard remaining.withLock({ $0 }) >= IndexWatch.minRemaining else { return false }
             return download.source.isBackground(layer.diffID) ? true : await routes.lookForIndex(layer)

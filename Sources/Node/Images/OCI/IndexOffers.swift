@@ -60,7 +60,7 @@ package final class IndexOffers: Sendable {
     private let node: ImageDependencies
     /// By manifest digest.
     private let offers: SingleFlight<Digest, Void> = SingleFlight()
-    private let earlyOffers: SingleFlight<Digest, Void> = SingleFlight()
+    private let earlyOffers = SingleFlight<Digest, Void>()
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// An upgraded node offers all its layers, a few at a time.

@@ -11,7 +11,7 @@ final class ArrivingLayers: Sendable {
 
     /// By the digest of the compressed layer.
     private let spools: [Digest: LayerSpool]
-    private let isOver: Monitor<Bool> = Monitor(false)
+    private let isOver = Monitor<Bool>(false)
 
     init(_ spools: [Digest: LayerSpool]) { self.spools = spools }
 

@@ -9,7 +9,7 @@ final class UnkeptPieces: PieceStore, PartProvider {
     let parts: PartSet
     let isLost: Bool = false
     private let pieces: LayerPieces
-    private let latePieces: Monitor<Int> = Monitor(0)
+    private let latePieces = Monitor<Int>(0)
 
     /// Nil unless the unit has the blob with this size.
     init?(_ blob: Descriptor, of unit: LayerExchange.Unit) {

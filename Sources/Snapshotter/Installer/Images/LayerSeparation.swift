@@ -59,7 +59,7 @@ struct LayerSeparation {
         }
         // A whole pause after the exchange: chunkgate opens a layer's directory before containerd lists the snapshot above.
         try await removeFormerTrees(of: Self.snapshotters)
-        let used: Set<String> = Set(theirs.users.keys).union(ours.users.keys)
+        let used = Set<String>(theirs.users.keys).union(ours.users.keys)
         for name in common.intersection(used).sorted() + common.subtracting(used).sorted()
         where !separate.contains(name) && !failed.contains(name) {
             do { try await copyIfShared(name) } catch { note(error) }
