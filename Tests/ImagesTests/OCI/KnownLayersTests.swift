@@ -33,14 +33,18 @@ import Testing
         #expect(offered() == nil)
     }
 
+    private func absentGate(in directory: String) throws -> GateClient {
+        try GateClient(
+            path: directory + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
+            fetchQueue: FetchEventQueue(), logger: Logger(label: "test"))
+    }
+
     /// A pull skips the check of the agent's access only for a written layer.
     @Test func aLayerThatIsTakenAnewNoLongerCountsAsWritten() throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
         defer { withExtendedLifetime(directory) {} }
         let content = try ContentStore(directory: directory.path + "/content")
-        let gate = try GateClient(
-            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
-            fetchQueue: FetchEventQueue(), logger: Logger(label: "test"))
+        let gate = try absentGate(in: directory.path)
         let layers = KnownLayers(gate: gate, content: content, disk: try WorkQueue("test", threads: 1))
         let layer: Digest = SHA256.hash([1])
         #expect(!layers.isWritten(layer))
@@ -55,9 +59,7 @@ import Testing
         let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")
         defer { withExtendedLifetime(directory) {} }
         let content = try ContentStore(directory: directory.path + "/content")
-        let gate = try GateClient(
-            path: directory.path + "/gate.sock", arena: try Arena(slotSize: 4096, slotCount: 1),
-            fetchQueue: FetchEventQueue(), logger: Logger(label: "test"))
+        let gate = try absentGate(in: directory.path)
         let disk = try WorkQueue("test", threads: 1)
         let pair = LayerPair(stored: SHA256.hash([1]), content: SHA256.hash([2]))
         let checkpoints = try #require(GzipCheckpoints.file(.init(), chunks: [0..<4096], files: [], size: 2048))
