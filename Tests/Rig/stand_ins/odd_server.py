@@ -17,11 +17,12 @@ def say(line: str) -> None:
 
 
 port = int(sys.argv[1])
-listener = socket.create_server(("127.0.0.1", port), backlog=256)
 if len(sys.argv) > 2:  # the same over a unix socket
     unix = socket.socket(socket.AF_UNIX)
     unix.bind(sys.argv[2])
     unix.listen(64)
+# Last, because tests begin once this port is open.
+listener = socket.create_server(("127.0.0.1", port), backlog=256)
 stop = threading.Event()
 
 
