@@ -26,8 +26,14 @@ extension EndToEnd {
                 #expect(try Wait.until(.seconds(30)) { try node.durableChunks() == before })
 
                 try disk.fail([.write])
-                // The page cache takes it; the next sync finds out.
-                #expect(Files.areEqual(tree + "/b", mount + "/b"))
+                // The page cache takes it, until the next sync finds out. A read that outlasts that sync fails.
+                switch Files.read(mount + "/b") {
+                case .success(let bytes):
+                    let isCorrect = try bytes == Files.read(tree + "/b").get()
+                    #expect(isCorrect)
+                case .failure(let error): #expect(error.errno == EIO)
+                }
+                #expect(try Wait.until(.seconds(30)) { try node.registryChunks() > before })
                 #expect(try Wait.until(.seconds(30)) { try syncErrors(node) > 0 })
                 #expect(try node.durableChunks() == before)
                 #expect(Files.areEqual(tree + "/a", mount + "/a"))
