@@ -105,7 +105,11 @@ class Node(contextlib.ExitStack):
 
     def await_mirror(self, is_used):
         file = self.hosts / PRIVATE / "hosts.toml"
-        rig.until(TIMEOUT, f"mirror in use: {is_used}", lambda: ("\n[host." in file.read_text()) == is_used)
+        try:
+            rig.until(TIMEOUT, f"mirror in use: {is_used}", lambda: ("\n[host." in file.read_text()) == is_used)
+        except rig.Failed as error:
+            error.add_note(f"{file.read_text()}\n{self.log('watchdog')[-4000:]}")
+            raise
 
     def stop_agent(self):
         os.kill(self.pid("agent"), signal.SIGKILL)
