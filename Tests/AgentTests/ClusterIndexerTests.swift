@@ -173,6 +173,16 @@ struct ClusterIndexerTests {
         #expect(check.isTrusted && check.layers == [layer.layer.diffID])
     }
 
+    @Test func batchedHashingGivesTheSameIndex() throws {
+        let sample = SampleLayer(seed: 1, size: 9 << 20)
+        let indexes: [Digest] = try [HashingMode.single, .batched].map { hashing in
+            let indexer = try LayerIndexer(sample.layer, hashing: hashing)
+            try indexer.add(sample.bytes)
+            return SHA256.hash(try #require(try indexer.finish().chunks))
+        }
+        #expect(indexes[0] == indexes[1])
+    }
+
     @Test("after a change of the CA, cached indexes are signed again, once and without an upload")
     func newAuthority() async throws {
         let rig = try await IndexerRig()

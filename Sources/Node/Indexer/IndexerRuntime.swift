@@ -75,7 +75,8 @@ package final class IndexerRuntime: Sendable {
                 capacity: IndexerCapacity(
                     cores: Processors.usable, memory: IndexerMemory.limit(), cacheBytes: settings.indexer.cacheBytes),
                 ClusterIndexer.Dependencies(
-                    signer: signer, disk: disk, work: work, metrics: metrics, report: { Self.log($0, to: logger) }))
+                    signer: signer, disk: disk, work: work, metrics: metrics, hashing: settings.gate.hashing,
+                    report: { Self.log($0, to: logger) }))
             mode = .cluster(ClusterIndexerServer(indexer: indexer))
         }
     }

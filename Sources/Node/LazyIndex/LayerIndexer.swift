@@ -40,6 +40,8 @@ extension LayerParts {
 /// Makes the parts of a layer from its compressed bytes. Its calls block. Not thread-safe.
 final class LayerIndexer {
     static let piece = 1 << 20
+    /// Bytes of chunks that are hashed together.
+    private static let batchSize: Int = 4 << 20
 
     private let layer: OCIImage.Layer
     private let decoder: LayerDecoder
@@ -50,11 +52,17 @@ final class LayerIndexer {
     /// The headers that are compressed, and those that are not yet.
     private var headers: [UInt8] = []
     private var pending: [UInt8] = []
-    private var ends: [(end: UInt64, digest: Digest)] = []
+    private var ends: [UInt64] = []
+    private var digests: [Digest] = []
+    private let hasher: BatchHasher
+    /// The chunks that are not hashed yet, and their places in those bytes.
+    private var batch: [UInt8] = []
+    private var batched: [Range<Int>] = []
     /// The number of chunks for which a checkpoint was requested.
     private var placed = 0
 
-    init(_ layer: OCIImage.Layer) throws {
+    init(_ layer: OCIImage.Layer, hashing: HashingMode = .single) throws {
+        hasher = .selected(by: hashing)
         self.layer = layer
         decoder = try LayerDecoder(layer.compression, notingCheckpoints: .onDemand(size: layer.descriptor.size))
         compressor = try FrameCompressor()
@@ -76,7 +84,8 @@ final class LayerIndexer {
             throw LazyIndexError.wrongArchive(layer: layer.descriptor.digest, expected: layer.diffID, found: found)
         }
         guard !ends.isEmpty else { return LayerParts(headers: headers) }
-        let index = try ChunkIndex(chunks: ends)
+        hashBatch()
+        let index = try ChunkIndex(chunks: zip(ends, digests).map { (end: $0, digest: $1) })
         let sizes = ContentChunker.Parameters.standard
         let checkpoints = try decoder.finishNotes().flatMap { notes in
             GzipCheckpoints.file(
@@ -106,12 +115,23 @@ final class LayerIndexer {
     }
 
     private func add(chunk: UnsafeRawBufferPointer) {
-        ends.append(((ends.last?.end ?? 0) + UInt64(chunk.count), SHA256.hash(chunk)))
+        ends.append((ends.last ?? 0) + UInt64(chunk.count))
+        guard hasher.width > 1 else { return digests.append(SHA256.hash(chunk)) }
+        if batch.count + chunk.count > Self.batchSize { hashBatch() }
+        batch.reserveCapacity(Self.batchSize)
+        batched.append(batch.count..<batch.count + chunk.count)
+        batch.append(contentsOf: chunk)
+    }
+
+    private func hashBatch() {
+        digests += batch.withUnsafeBytes { hasher.hash(batched, of: $0) }
+        batch.removeAll(keepingCapacity: true)
+        batched = []
     }
 
     /// Has a checkpoint noted before each chunk whose beginning has come.
     private func noteCheckpoints() {
-        while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1].end) {
+        while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1]) {
             decoder.noteCheckpoint(before: start)
             placed += 1
         }

@@ -20,7 +20,9 @@ final class LayerIntake: @unchecked Sendable {
     /// - Parameters:
     ///   - backlog: limit of the file, a whole number of pieces.
     ///   - needsIndex: false if the upload only proves that a node has the layer.
-    init(_ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, in directory: String) throws {
+    init(_ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, hashing: HashingMode, in directory: String)
+        throws
+    {
         (self.layer, capacity) = (layer, min(layer.size, backlog))
         let path = directory + "/upload"
         file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
@@ -29,7 +31,7 @@ final class LayerIntake: @unchecked Sendable {
         let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
             compression: layer.compression, diffID: layer.diffID)
-        if needsIndex { indexer = .success(try LayerIndexer(described)) }
+        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: hashing)) }
     }
 
     /// Overwrites the piece `capacity` bytes before, which must have been read.

@@ -13,6 +13,14 @@ package struct BatchHasher: Sendable {
         .map { BatchHasher(kernel: $0) }
     package static let fastest: BatchHasher = hash_lanes_cpu_has_sha() ? single : vectorized.first ?? single
 
+    package static func selected(by mode: HashingMode) -> BatchHasher {
+        switch mode {
+        case .auto: fastest
+        case .batched: vectorized.first ?? single
+        case .single: single
+        }
+    }
+
     /// Idle lanes cost as much as busy ones, so fewer chunks are left to libcrypto.
     private static let fewestLanes: Int = 3
     private static let blockSize: Int = 64
@@ -25,7 +33,18 @@ package struct BatchHasher: Sendable {
     /// The same as `ChunkIndex.Entry.hash` for each chunk.
     package func hash(_ chunks: [Chunk]) -> [Digest] {
         guard let kernel, chunks.count >= Self.fewestLanes else { return chunks.map { $0.entry.hash($0.bytes) } }
-        var lanes: [Lane] = chunks.map(Lane.init)
+        return finish(chunks.map { Lane($0.bytes, $0.entry) }, with: kernel)
+    }
+
+    /// The SHA-256 of each range of `bytes`.
+    package func hash(_ ranges: [Range<Int>], of bytes: UnsafeRawBufferPointer) -> [Digest] {
+        let messages = ranges.map { UnsafeRawBufferPointer(rebasing: bytes[$0]) }
+        guard let kernel else { return messages.map { SHA256.hash($0) } }
+        return finish(messages.map { Lane($0, nil) }, with: kernel)
+    }
+
+    private func finish(_ begun: [Lane], with kernel: hash_lanes_kernel) -> [Digest] {
+        var lanes: [Lane] = begun
         while true {
             // The longest go first, in turns of 64 KiB, so that all end at about the same time.
             let left: [Int] = lanes.map(\.blocks)
@@ -51,10 +70,11 @@ package struct BatchHasher: Sendable {
         private var offset: UInt64
         private let endsMessage: Bool
 
-        init(_ chunk: Chunk) {
-            let link: ChunkIndex.Link? = chunk.entry.link
-            (rest, endsMessage) = (chunk.bytes, link?.isLast ?? true)
-            offset = link?.previous == nil ? 0 : chunk.entry.range.lowerBound
+        init(_ bytes: UnsafeRawBufferPointer, _ entry: ChunkIndex.Entry?) {
+            let link: ChunkIndex.Link? = entry?.link
+            rest = bytes
+            endsMessage = link?.isLast ?? true
+            offset = if let entry, link?.previous != nil { entry.range.lowerBound } else { 0 }
             let raw: [UInt8] = ResumableSHA256(from: link?.previous, at: offset).state.rawBytes
             state = (0..<8).map { word in raw[4 * word..<4 * word + 4].reduce(0) { $0 << 8 | UInt32($1) } }
         }

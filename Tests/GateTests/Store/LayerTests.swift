@@ -51,14 +51,14 @@ import Testing
     }
 
     /// Pieces of 16 MiB have more chunks than can be under way at once.
-    @Test(arguments: [300_001, 16 << 20])
-    func chunksThatAreWrittenInParallelMatchTheirIndexAndTheArchive(pieceSize: Int) throws {
+    @Test(arguments: [300_001, 16 << 20], [HashingMode.single, .batched])
+    func chunksThatAreWrittenInParallelMatchTheirIndexAndTheArchive(pieceSize: Int, hashing: HashingMode) throws {
         var (tar, random) = (TarArchive(), SeededGenerator.ofThisRun())
         for (number, size) in [5 << 20, 1, 70_000, 3 << 20, 200_000].enumerated() {
             tar.add("file-\(number)", .file, random.bytes(size))
         }
         let (archive, store) = (tar.whole, try open())
-        let draft = try store.layers.begin(SHA256.hash(archive))
+        let draft = try store.layers.begin(SHA256.hash(archive), hasher: .selected(by: hashing))
         try archive.withUnsafeBytes { bytes in
             for start in stride(from: 0, to: bytes.count, by: pieceSize) {
                 try draft.append(UnsafeRawBufferPointer(rebasing: bytes[start...].prefix(pieceSize)))

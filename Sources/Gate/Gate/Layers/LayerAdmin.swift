@@ -10,7 +10,7 @@ import Synchronization
 /// chunkd fetches and decompresses an archive. It has no say in what the layer contains: the archive's digest is the
 /// layer's name, and everything else follows from the archive.
 final class LayerAdmin: Sendable {
-    /// Limit of layers that are written at once. Each takes about 7 MiB of memory, and its thread 2 MiB.
+    /// Limit of layers that are written at once. Each takes 7 to 10 MiB of memory, and its thread 2 MiB.
     private static let maxDrafts = 16
     /// Limit of bytes of an archive in one request.
     private static let maxPiece = 16 << 20
@@ -21,6 +21,7 @@ final class LayerAdmin: Sendable {
     /// File with the authorities whose indexers may attest layers.
     private let authorities: String
     private let syncer: Syncer
+    private let hasher: BatchHasher
     private let outbox: Outbox
     private let log: GateLog
     /// The requests by their layers. Work that concerns no layer has the key nil.
@@ -32,10 +33,12 @@ final class LayerAdmin: Sendable {
     private let authoritiesFound = Atomic(0)
     private let areAuthoritiesUnusable = Atomic(false)
 
-    init(images: ImageAdmin, syncer: Syncer, counters: GateCounters, outbox: Outbox, log: GateLog) {
+    init(images: ImageAdmin, syncer: Syncer, hashing: HashingMode, counters: GateCounters, outbox: Outbox, log: GateLog)
+    {
         self.images = images
         authorities = images.store.trust.authorities
         self.syncer = syncer
+        hasher = .selected(by: hashing)
         self.outbox = outbox
         self.log = log
         proofs = LayerProofs(images: images, syncer: syncer, counters: counters, log: log)
@@ -171,7 +174,7 @@ final class LayerAdmin: Sendable {
     ) throws(StoreError) -> File? {
         switch request {
         case .beginLayer(let layer):
-            _ = try begin(layer) { () throws(StoreError) in try images.store.layers.begin(layer) }
+            _ = try begin(layer) { () throws(StoreError) in try images.store.layers.begin(layer, hasher: hasher) }
         case .beginFile(let file, let again):
             return try begin(file.layerID) { () throws(StoreError) -> FileDraft in
                 let draft: FileDraft = try images.store.layers.begin(file, again: again)

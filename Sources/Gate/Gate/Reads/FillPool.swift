@@ -42,12 +42,7 @@ final class FillPool: Sendable {
     private let saidFull = Mutex<Monotonic?>(nil)
 
     init(blobs: BlobTable, counters: GateCounters, syncer: Syncer, hashing: HashingMode, log: GateLog) {
-        hasher =
-            switch hashing {
-            case .auto: .fastest
-            case .batched: .vectorized.first ?? .single
-            case .single: .single
-            }
+        hasher = .selected(by: hashing)
         let size: Int = hasher.width > 1 ? Self.batchBytes : Limits.maxChunkSize
         let threads: Int = max(2, min(Processors.usable, Self.maxBufferBytes / size))
         pool = WorkerPool("fill", threads: 2...threads, capacity: Self.maxJobs, bufferSize: size)

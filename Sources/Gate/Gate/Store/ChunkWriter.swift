@@ -11,8 +11,12 @@ final class ChunkWriter {
 
     /// Bytes of the chunks that may be under way: those of one step of `LayerAdmin`, and one that was begun before.
     private static let stagingSize: Int = LayerAdmin.stepSize + ContentChunker.Parameters.standard.max
+    /// The same for a hasher with lanes, which needs about a dozen chunks to keep them busy.
+    private static let batchSize: Int = 6 << 20
 
     private let file: File
+    /// Nil if each chunk is hashed by the job that writes it.
+    private let batchHasher: BatchHasher?
     /// btrfs frees an extent only as a whole, so there each chunk is written back at once and gets its own. Otherwise
     /// one new chunk would keep up to 128 MiB of duplicates on the disk after they were shared.
     private let separatesExtents: Bool
@@ -24,23 +28,24 @@ final class ChunkWriter {
     /// The chunks that are written.
     private(set) var chunks: [(end: UInt64, digest: Digest)] = []
 
-    init(_ file: File, jobs: JobGroup) throws(SystemError) {
+    init(_ file: File, jobs: JobGroup, hasher: BatchHasher) throws(SystemError) {
         (self.file, self.jobs) = (file, jobs)
         separatesExtents = try file.fileSystem() == .btrfs
-        staging = try PrivateBuffer(size: Self.stagingSize)
+        batchHasher = hasher.width > 1 ? hasher : nil
+        staging = try PrivateBuffer(size: batchHasher == nil ? Self.stagingSize : Self.batchSize)
     }
 
     /// Takes a copy of the next chunk. An error may be that of an earlier chunk.
     func add(_ chunk: UnsafeRawBufferPointer) throws(SystemError) {
-        if (staged.last?.upperBound ?? 0) + chunk.count > Self.stagingSize { try flush() }
+        if (staged.last?.upperBound ?? 0) + chunk.count > staging.bytes.count { try flush() }
         let start: Int = staged.last?.upperBound ?? 0
         let place: Range<Int> = start..<start + chunk.count
         let offset: UInt64 = (chunks.last?.end ?? 0) + UInt64(start)
         UnsafeMutableRawBufferPointer(rebasing: staging.bytes[place]).copyMemory(from: chunk)
         staged.append(place)
-        jobs.add { [file, staging, results, separatesExtents] in
+        jobs.add { [file, staging, results, separatesExtents, batchHasher] in
             let bytes: UnsafeRawBufferPointer = UnsafeRawBufferPointer(rebasing: staging.bytes[place])
-            let digest: Digest = SHA256.hash(bytes)
+            let digest: Digest? = batchHasher == nil ? SHA256.hash(bytes) : nil
             do throws(SystemError) {
                 try file.writeAll(bytes, at: offset)
                 // Dirty pages are not dropped: this starts their writeback.
@@ -58,7 +63,15 @@ final class ChunkWriter {
     }
 
     /// Waits for all jobs of the group. After an error, every later call fails too.
-    func flush() throws(SystemError) {
+    func wait() throws(SystemError) {
+        guard batchHasher != nil else { return try flush() }
+        jobs.wait()
+        if let failure = results.withLock({ $0.failure }) { throw failure }
+    }
+
+    /// Moves the staged chunks to `chunks`.
+    private func flush() throws(SystemError) {
+        let batch: [Digest]? = batchHasher?.hash(staged, of: UnsafeRawBufferPointer(staging.bytes))
         jobs.wait()
         let done: Results = results.withLock { results in
             defer { results.digests = [:] }
@@ -66,8 +79,8 @@ final class ChunkWriter {
         }
         if let failure = done.failure { throw failure }
         let base: UInt64 = chunks.last?.end ?? 0
-        for place in staged {
-            guard let digest: Digest = done.digests[place.lowerBound] else {
+        for (number, place) in staged.enumerated() {
+            guard let digest: Digest = batch?[number] ?? done.digests[place.lowerBound] else {
                 preconditionFailure("a chunk was skipped")
             }
             chunks.append((base + UInt64(place.upperBound), digest))

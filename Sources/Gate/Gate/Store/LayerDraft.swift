@@ -43,7 +43,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
         "layer-hash", threads: 0...max(1, min(Processors.usable - 1, 64)), capacity: 256)
 
     /// Makes the files. `path` is a directory that does not exist.
-    init(_ layer: Digest, path: String) throws(StoreError) {
+    init(_ layer: Digest, path: String, hasher: BatchHasher) throws(StoreError) {
         self.layer = layer
         self.path = path
         (data, headers) = try attempt("begin layer \(layer)") { () throws(SystemError) in
@@ -54,7 +54,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
             }
             return (try file("data"), try file("headers.zst"))
         }
-        do throws(SystemError) { writer = try ChunkWriter(data, jobs: jobs) } catch {
+        do throws(SystemError) { writer = try ChunkWriter(data, jobs: jobs, hasher: hasher) } catch {
             throw StoreError(error, "begin layer \(layer)")
         }
         do throws(ZstandardError) { compressor = try FrameCompressor() } catch {
@@ -77,7 +77,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
             try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try writer.add($0) })
             // The entries are read again from the headers when an image is opened.
             _ = splitter.takeEntries()
-            try writer.flush()
+            try writer.wait()
         }
     }
 

@@ -22,11 +22,11 @@ struct LayerStore {
     func isUsable(_ layer: Digest) -> Bool { tolerating("cannot read a stored layer") { try contains(layer) } ?? false }
 
     /// Begins to write a layer. Throws EEXIST when the gate has it.
-    func begin(_ layer: Digest) throws(StoreError) -> LayerDraft {
+    func begin(_ layer: Digest, hasher: BatchHasher = .fastest) throws(StoreError) -> LayerDraft {
         if isUsable(layer) {
             throw StoreError(.busy, "layer \(layer) is already on this node", errno: EEXIST)
         }
-        return try LayerDraft(layer, path: directory.layer(layer).staged.path)
+        return try LayerDraft(layer, path: directory.layer(layer).staged.path, hasher: hasher)
     }
 
     /// Begins to write a file. Throws EEXIST when the gate has it, unless `again`.

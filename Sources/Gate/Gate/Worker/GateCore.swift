@@ -68,7 +68,8 @@ final class GateCore: Sendable {
         fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, hashing: options.hashing, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
-        layers = LayerAdmin(images: images, syncer: syncer, counters: counters, outbox: outbox, log: log)
+        layers = LayerAdmin(
+            images: images, syncer: syncer, hashing: options.hashing, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(supervisor: supervisor)
         let skeletons = Skeletons(store: store, trash: snapshots.trash, counters: counters, log: log)
         snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
