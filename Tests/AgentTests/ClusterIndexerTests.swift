@@ -173,6 +173,18 @@ struct ClusterIndexerTests {
         #expect(check.isTrusted && check.layers == [layer.layer.diffID])
     }
 
+    @Test func onlyAnIndexerOnTheBusyMachineDeclinesAnUpload() async throws {
+        let rig = try await IndexerRig()
+        let image: Digest = SHA256.hash([1])
+        let reference = try Reference("registry.test/app@\(image)")
+        let layers = [IndexProtocol.OfferedLayer(SampleLayer(seed: 1).layer, proof: nil, canUpload: true)]
+        #expect(try await rig.client().offer(layers, of: image, named: reference, isBusy: true) == [.wait])
+        let remote = IndexProtocol.Offer(
+            image: image, reference: "\(reference)", layers: layers, busyMachine: SHA256.hash([2]))
+        let answer = await rig.post(IndexProtocol.offerPath, try OCIJSON.encode(remote))
+        #expect(try OCIJSON.decode([IndexProtocol.LayerState].self, from: answer.body) == [.upload])
+    }
+
     @Test func batchedHashingGivesTheSameIndex() throws {
         let sample = SampleLayer(seed: 1, size: 9 << 20)
         let indexes: [Digest] = try [HashingMode.single, .batched].map { hashing in

@@ -117,6 +117,7 @@ struct ImagePuller {
             done.store(0, ordering: .relaxed)
             try await puller.pull(missing, of: origins, with: routes) { [downloads = space.downloads] in
                 let sum: UInt64 = min(total, done.add($0, ordering: .relaxed).newValue)
+                arriving.noteProgress()
                 downloads.note(download, done: sum, of: total)
                 progress(sum, total)
             }

@@ -3,6 +3,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Glibc
 import Integrity
@@ -106,13 +107,17 @@ package final class IndexOffers: Sendable {
         for offer in earlyOffers.running.values { offer.cancel() }
     }
 
-    /// Offers each layer once, when its first piece has arrived.
+    /// Offers each layer when its first piece has arrived. One that is declined while the pull needs all cores is offered
+    /// again if the pull stalls.
     private func upload(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest, during pull: ArrivingLayers)
         async throws
     {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         var pending: [Digest] = layers.map(\.descriptor.digest)
-        while pull.isPulling, !pending.isEmpty {
+        var deferred: [Digest] = []
+        while pull.isPulling, !pending.isEmpty || !deferred.isEmpty {
+            let isBusy: Bool = !manifest.request.priority.isBackground && pull.needsAllCores(layers: layers.count)
+            if !isBusy, let blob = deferred.popLast() { pending.append(blob) }
             guard let next = pending.firstIndex(where: { pull.hasBegun($0, from: reference.name) }) else {
                 try await Task.sleep(for: ArrivingLayers.pollInterval)
                 continue
@@ -126,10 +131,13 @@ package final class IndexOffers: Sendable {
                     let offered: [IndexProtocol.OfferedLayer] = group.indices.map {
                         IndexProtocol.OfferedLayer(group[$0], proof: nil, canUpload: canUpload && $0 == number)
                     }
-                    return try await indexer.offer(offered, of: image, named: reference, isOfLayer: false).contains(
+                    return try await indexer.offer(offered, of: image, named: reference, isBusy: isBusy).contains(
                         .upload)
                 }
-                guard try await offer(canUpload: true) else { continue }
+                guard try await offer(canUpload: true) else {
+                    if isBusy { deferred.append(blob) }
+                    continue
+                }
                 let isComplete: Bool = try await pull.read(blob) { try await indexer.upload($0, of: blob, at: $1) }
                 // A further offer gives up the right to upload.
                 if !isComplete { _ = try await offer(canUpload: false) }
