@@ -80,7 +80,8 @@ def test_download_turns_lazy(scene):
         fast.containerd.pull(image)
         fast.await_attestations(image)
         rig.until(TIMEOUT, "the download turns lazy", lambda: slow.metric(LAZY) > lazy)
-    pull.result()
+        # The pull does not wait for the piece, which is still held.
+        pull.result(TIMEOUT)
     equal(slow.metric(PULLED), pulled)
     equal(scene.run(slow, image), ["lazy"])
     copies = scene.registry.sent[layer.digest] / len(layer.blob)

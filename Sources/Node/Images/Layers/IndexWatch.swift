@@ -2,25 +2,36 @@ import Concurrency
 import LinuxSystem
 
 /// Looks for the lazy index of a layer while that is downloaded. Once the gate takes the index, it discards the draft,
-/// and the download's next attempt finds the layer.
+/// and the download is cancelled.
 struct IndexWatch: Sendable {
+    enum Finding { case notYet, never, replaced }
+
     /// Compressed bytes that must be left. With fewer, a lazy start would not be ready much sooner.
     static let minRemaining: UInt64 = 256 << 20
 
     var backoff = Backoff(first: .seconds(2), limit: .seconds(8), jitter: 0.5)
-    /// Returns whether another look may help.
-    let look: @Sendable () async -> Bool
+    let look: @Sendable () async -> Finding
 
     /// A look that has begun is completed before this returns, so that no pull opens a layer without its checkpoints.
-    func during(_ download: () async throws -> Bool) async throws -> Bool {
-        let watcher = Task {
+    /// - Returns: nil if the index has replaced the download.
+    func during(_ download: @escaping @Sendable () async throws -> Bool) async throws -> Bool? {
+        let running = Task { try await download() }
+        let watcher = Task<Finding, any Error> {
             var delays: Backoff = backoff
-            repeat { try await Task.sleep(for: delays.next()) } while await Task(operation: { await look() }).value
+            while true {
+                try await Task.sleep(for: delays.next())
+                let finding: Finding = await Task { await look() }.value
+                if finding == .replaced { running.cancel() }
+                if finding != .notYet { return finding }
+            }
         }
-        let result: Result<Bool, any Error>
-        do { result = .success(try await download()) } catch { result = .failure(error) }
+        let result: Result<Bool, any Error> = await withTaskCancellationHandler {
+            await running.result
+        } onCancel: {
+            running.cancel()
+        }
         watcher.cancel()
-        _ = await watcher.result
+        if case .success(.replaced) = await watcher.result { return nil }
         return try result.get()
     }
 }

@@ -24,8 +24,8 @@ struct DownloadContext: Sendable {
     var deltas: (@Sendable (ChunkIndex, _ headers: [UInt8]) async -> DeltaPlan?)?
     /// The limit of a stored layer's archive, if the image has yet to prove that it has the layer.
     var proofLimit: @Sendable (OCIImage.Layer) async throws -> UInt64? = { _ in nil }
-    /// Gives the gate the layer's lazy index if that has appeared. Returns whether another call may help.
-    var lookForIndex: @Sendable (OCIImage.Layer) async -> Bool = { _ in false }
+    /// Gives the gate the layer's lazy index if that has appeared.
+    var lookForIndex: @Sendable (OCIImage.Layer) async -> IndexWatch.Finding = { _ in .never }
     /// Called when the gate has a layer, whichever pull has brought it.
     var onArrived: @Sendable (OCIImage.Layer) -> Void = { _ in }
     /// Called when this pull has given the gate a layer.
@@ -260,15 +260,17 @@ package struct LayerPuller: Sendable {
     ) async throws -> Bool {
         let remaining = Monitor<UInt64>(layer.descriptor.size)
         let watch = IndexWatch {
-            guard remaining.withLock({ $0 }) >= IndexWatch.minRemaining else { return false }
-            return download.source.isBackground(layer.diffID) ? true : await routes.lookForIndex(layer)
+            guard remaining.withLock({ $0 }) >= IndexWatch.minRemaining else { return .never }
+            return download.source.isBackground(layer.diffID) ? .notYet : await routes.lookForIndex(layer)
         }
-        return try await watch.during {
+        let isWritten: Bool? = try await watch.during {
             try await fetch(layer, download) { bytes in
                 remaining.withLock { $0 -= min($0, bytes) }
                 progress(bytes)
             }
         }
+        if isWritten == nil { progress(remaining.withLock { $0 }) }
+        return isWritten == true
     }
 
     /// False if the gate had the layer.

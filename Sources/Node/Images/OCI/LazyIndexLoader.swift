@@ -102,20 +102,20 @@ struct LazyIndexLoader: Sendable {
     }
 
     /// Gives the gate a layer that is being downloaded, if the cluster store has its index by now. A peer must have all of
-    /// the layer, or the registry would send the downloaded part again. Returns whether another call may help.
-    func replaceDownload(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async -> Bool {
+    /// the layer, or the registry would send the downloaded part again.
+    func replaceDownload(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async -> IndexWatch.Finding {
         guard layer.mayBeLazy, manifest.fullReasons[layer.diffID] == .noIndex, let key = manifest.layerKeys[layer.pair],
             let cluster = node.cluster, !cluster.isAlone
-        else { return false }
+        else { return .never }
         var failures = IndexSources.Failures()
         guard let source = await sources.indexerSource(ofLayers: [layer], in: manifest, &failures) else {
-            return !failures.isIndexerDown
+            return .notYet
         }
         guard let parts = source.index.layers[layer.diffID], let index = parts.chunks?.digest,
             layer.mayBeLazy(hasData: true, hasCheckpoints: parts.checkpoints != nil)
-        else { return false }
+        else { return .never }
         guard await cluster.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.diffID, index: index))]) else {
-            return true
+            return .notYet
         }
         switch await offer(layer, parts, source.reader(parts.parts)) {
         case .taken(let attestation, isNew: true):
@@ -125,10 +125,13 @@ struct LazyIndexLoader: Sendable {
             node.metrics.layers["lazy"].increment()
             explain(&progress, failures)
             await keepForPeers(progress)
-        case .failed(let error): ToleratedErrors.note("cannot replace a download with a lazy index", error)
-        case .taken, .untrusted, .tooLarge: break
+            return .replaced
+        case .failed(let error):
+            ToleratedErrors.note("cannot replace a download with a lazy index", error)
+            // Each index that the gate rejects may cost the download its draft.
+            return error is AgentError ? .never : .notYet
+        case .taken, .untrusted, .tooLarge: return .never
         }
-        return false
     }
 
     /// Looks for the layers that are still missing among those of other images: first among peers, then at the indexer.
