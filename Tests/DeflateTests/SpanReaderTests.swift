@@ -33,6 +33,21 @@ struct SpanReaderTests {
         }
     }
 
+    @Test func theInstalledISALPassesTheSelfTest() { #expect(SpanReader.isISALUsable) }
+
+    @Test func zlibStandsInForAnUnusableISAL() throws {
+        var random = SeededGenerator(seed: seed)
+        let bytes: [UInt8] = random.compressibleBytes(100_000)
+        let stream: [UInt8] = gzip(bytes)
+        var output: [UInt8] = []
+        var reader = try SpanReader(from: .start, limit: 1 << 30, usesISAL: false)
+        reader.notePoints(every: 30_000)
+        try stream.withUnsafeBytes { try reader.feed($0) { output += $0 } }
+        let points: [InflatePoint] = reader.takePoints()
+        #expect(output == bytes && points.count == 4)
+        for point in points { #expect(try read(stream, from: point)[...] == bytes[Int(point.output)...]) }
+    }
+
     /// An index says where chunks are complete for zlib.
     @Test(arguments: GzipKind.allCases) func aFewMoreBytesGiveAllThatZlibGives(kind: GzipKind) throws {
         var random = SeededGenerator(seed: seed)

@@ -10,6 +10,24 @@ typedef struct cisal_stream cisal_stream;
 // Returns NULL without memory. free(3) ends the stream.
 static inline cisal_stream *cisal_create(void) { return calloc(1, sizeof(struct inflate_state)); }
 
+// Whether the loaded library keeps its state where the header says. Older releases export no version.
+// The spare memory takes the writes of a library whose state is larger.
+static inline _Bool cisal_has_known_layout(void) {
+    enum { SIZE = 4 * sizeof(struct inflate_state), UNTOUCHED = 0xa5 };
+    uint8_t window[] = "a window", *bytes = malloc(SIZE);
+    if (!bytes) return 0;
+    struct inflate_state *state = memset(bytes, UNTOUCHED, SIZE);
+    isal_inflate_init(state);
+    _Bool is_known = isal_inflate_set_dict(state, window, sizeof window) == COMP_OK && !state->read_in &&
+                     !state->read_in_length && !state->bfinal && state->block_state == ISAL_BLOCK_NEW_HDR &&
+                     state->dict_length == sizeof window && state->tmp_out_valid == sizeof window &&
+                     state->tmp_out_processed == sizeof window && !memcmp(state->tmp_out_buffer, window, sizeof window);
+    for (size_t at = sizeof *state; at < SIZE; at++)
+        is_known &= bytes[at] == UNTOUCHED;
+    free(bytes);
+    return is_known;
+}
+
 // Begins a block with fixed or dynamic codes. `window` is the output before, and the lower `count` bits of `bits` are
 // the first input. False unless the `header_bits` bits of `header` are exactly the header of such a block.
 static inline _Bool cisal_begin_block(cisal_stream *stream, const uint8_t *header, uint32_t header_bits,

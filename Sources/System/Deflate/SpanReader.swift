@@ -30,6 +30,8 @@ package struct SpanReader: ~Copyable {
 
     private let limit: UInt64
     private let ignoresTrailingBytes: Bool
+    /// Does all the work if ISA-L is not used.
+    private var fallback: GzipReader?
     private let headers: HeaderReader
     private let stream: OpaquePointer
     /// The member's latest output is the first `filled` bytes.
@@ -52,10 +54,18 @@ package struct SpanReader: ~Copyable {
 
     /// Begins at `point`. Refuses output beyond the offset `limit`.
     /// - Parameter ignoresTrailingBytes: as for `GzipReader`.
-    package init(from point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool = false) throws(DeflateError) {
+    package init(
+        from point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool = false,
+        usesISAL: Bool = SpanReader.isISALUsable
+    ) throws(DeflateError) {
         try point.check(limit: limit)
+        var fallback: GzipReader?
+        if !usesISAL {
+            fallback = try GzipReader(from: point, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes)
+        }
         let headers = try HeaderReader()
         guard let stream = cisal_create() else { throw DeflateError(.library, "out of memory") }
+        self.fallback = fallback
         self.headers = headers
         self.stream = stream
         self.limit = limit
@@ -78,6 +88,10 @@ package struct SpanReader: ~Copyable {
     /// Takes the next input bytes, the first of them from the point's `firstByte`, and hands on their output in pieces
     /// of at most `GzipReader.maxPiece` bytes.
     package mutating func feed(_ bytes: UnsafeRawBufferPointer, _ take: Sink) throws {
+        if fallback != nil {
+            try fallback?.feed(bytes, take)
+            return
+        }
         let start = consumed
         while consumed - start < bytes.count {
             let rest = UnsafeRawBufferPointer(rebasing: bytes[Int(consumed - start)...].prefix(Self.maxInput))
@@ -96,12 +110,13 @@ package struct SpanReader: ~Copyable {
     /// Begins to note points: one at the start, then one wherever a block or the input of a `feed` ends and at least
     /// `spacing` bytes of output, and at least one, have passed since the last. Call it before the first `feed`.
     package mutating func notePoints(every spacing: UInt64) {
+        fallback?.notePoints(every: spacing)
         self.spacing = max(1, spacing)
         nextPoint = produced
     }
 
     /// Returns the points found since the last call. Each holds up to 32 KiB, so call it after every `feed`.
-    package mutating func takePoints() -> [InflatePoint] { exchange(&points, with: []) }
+    package mutating func takePoints() -> [InflatePoint] { fallback?.takePoints() ?? exchange(&points, with: []) }
 
     // MARK: - Members
 
