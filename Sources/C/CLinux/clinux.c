@@ -99,12 +99,9 @@ ssize_t clinux_pread_nowait(int fd, void *buffer, size_t count, off_t offset) {
     struct iovec piece = {.iov_base = buffer, .iov_len = count};
     return preadv2(fd, &piece, 1, offset, RWF_NOWAIT);
 }
-int clinux_start_writeback(int fd, off_t offset, off_t length) {
-    return sync_file_range(fd, offset, length, SYNC_FILE_RANGE_WRITE);
-}
-
-int clinux_write_back(int fd) {
-    return sync_file_range(fd, 0, 0, SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER);
+int clinux_write_back(int fd, off_t offset, off_t length) {
+    return sync_file_range(fd, offset, length,
+                           SYNC_FILE_RANGE_WAIT_BEFORE | SYNC_FILE_RANGE_WRITE | SYNC_FILE_RANGE_WAIT_AFTER);
 }
 int clinux_eventfd(void) { return eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK); }
 void clinux_limit_arenas(int count) { mallopt(M_ARENA_MAX, count); }

@@ -202,8 +202,10 @@ package final class File: Sendable {
 
     /// Waits until the disk has accepted the file's data. Unlike a sync, this waits for no journal and no flush, so a
     /// power cut can still lose the file.
-    package func writeBack() throws(SystemError) {
-        try retrying("sync_file_range") { clinux_write_back(descriptor) }
+    package func writeBack(_ range: Range<UInt64>? = nil) throws(SystemError) {
+        try retrying("sync_file_range") {
+            clinux_write_back(descriptor, off_t(range?.lowerBound ?? 0), off_t(range?.count ?? 0))
+        }
     }
 
     package func sync() throws(SystemError) {

@@ -95,11 +95,8 @@ ssize_t clinux_list_attributes(const char *path, void *names, size_t size);
 ssize_t clinux_get_attribute(const char *path, const char *name, void *value, size_t size);
 // lsetxattr(2) of a name in an open directory, by way of /proc.
 int clinux_set_attribute(int dirfd, const char *entry, const char *name, const void *value, size_t size);
-// Starts writing a range's dirty pages (sync_file_range(2) with SYNC_FILE_RANGE_WRITE). It does not wait for them, so a
-// write error is left for the next fdatasync(2) to report.
-int clinux_start_writeback(int fd, off_t offset, off_t length);
-// Writes all dirty pages, waits for them, and reports a write error.
-int clinux_write_back(int fd);
+// Writes a range's dirty pages, waits for them, and reports a write error. A length of 0 reaches to the file's end.
+int clinux_write_back(int fd, off_t offset, off_t length);
 // A non-blocking eventfd(2) that is closed on exec.
 int clinux_eventfd(void);
 // Limits the number of malloc's arenas (mallopt(3), M_ARENA_MAX).

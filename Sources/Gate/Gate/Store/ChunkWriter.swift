@@ -13,6 +13,8 @@ final class ChunkWriter {
     private static let stagingSize: Int = LayerAdmin.stepSize + ContentChunker.Parameters.standard.max
     /// The same for a hasher with lanes, which needs about a dozen chunks to keep them busy.
     private static let batchSize: Int = 6 << 20
+    /// The sync of a smaller file delays others too little to matter.
+    private static let minPacedSize: UInt64 = 32 << 20
 
     private let file: File
     /// Nil if each chunk is hashed by the job that writes it.
@@ -20,6 +22,7 @@ final class ChunkWriter {
     /// btrfs frees an extent only as a whole, so there each chunk is written back at once and gets its own. Otherwise
     /// one new chunk would keep up to 128 MiB of duplicates on the disk after they were shared.
     private let separatesExtents: Bool
+    private let writeback: PacedWriteback
     private let jobs: JobGroup
     private let staging: PrivateBuffer
     /// The places in `staging` of the chunks that are under way.
@@ -31,6 +34,7 @@ final class ChunkWriter {
     init(_ file: File, jobs: JobGroup, hasher: BatchHasher) throws(SystemError) {
         (self.file, self.jobs) = (file, jobs)
         separatesExtents = try file.fileSystem() == .btrfs
+        writeback = PacedWriteback(file, threshold: Self.minPacedSize)
         batchHasher = hasher.width > 1 ? hasher : nil
         staging = try PrivateBuffer(size: batchHasher == nil ? Self.stagingSize : Self.batchSize)
     }
@@ -58,6 +62,7 @@ final class ChunkWriter {
     /// Ends the file.
     func finish() throws(SystemError) {
         try flush()
+        try writeback.stop()
         // A page that was dropped after a failed write would be read as zeros (law 19).
         if separatesExtents { try file.dataSync() }
     }
@@ -86,5 +91,6 @@ final class ChunkWriter {
             chunks.append((base + UInt64(place.upperBound), digest))
         }
         staged = []
+        if !separatesExtents { try writeback.add(base..<(chunks.last?.end ?? base)) }
     }
 }

@@ -21,6 +21,8 @@ final class LayerSpool: PieceStore, PartProvider {
 
     /// Number of late pieces after which the registry is asked first, since a pod waits for the image.
     static let maxLatePieces: Int = 2
+    /// A smaller file may be dropped before the kernel writes it, and then costs the disk nothing.
+    private static let minPacedSize: UInt64 = 256 << 20
 
     let parts: PartSet
     /// The repository, with the digest of the manifest, from which pieces are fetched for peers.
@@ -29,6 +31,7 @@ final class LayerSpool: PieceStore, PartProvider {
     private let pieces: LayerPieces
     /// All pieces, one after the other.
     private let file: File
+    private let writeback: PacedWriteback
     private let reservation: SpaceBudget.Reservation
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
     private let relays = SharedAllowance(12)
@@ -42,6 +45,7 @@ final class LayerSpool: PieceStore, PartProvider {
         self.parts = parts
         self.pieces = pieces
         self.file = file
+        writeback = PacedWriteback(file, threshold: Self.minPacedSize)
         self.source = source.forOthers
         state = Mutex(State(residency: PartResidency(.active, count: parts.count)))
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
@@ -115,6 +119,7 @@ final class LayerSpool: PieceStore, PartProvider {
                 try reservation.checkRoom(for: UInt64(piece.range.count))
                 try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
             }
+            try writeback.add(piece.offset..<piece.offset + UInt64(piece.range.count))
             reservation.release(UInt64(piece.range.count))
             return PieceTable.Location(file: file, offset: piece.offset)
         } catch {
