@@ -15,6 +15,12 @@ import Testing
         #expect(LayerPlan.indexUse(isDownloading: false, isReadableInTime: false) == .skip)
     }
 
+    @Test func piecesFromPeersCorrectTheReason() {
+        var plan = LayerPlan(Facts(repositories: 2))
+        plan.notePiecesFromPeers()
+        #expect(plan.routes.map(\.reason) == [.piecesFromPeers, .repositoryFailed])
+    }
+
     @Test func theMostSpecificReasonExplainsAFullPull() {
         let table: [(LayerPlan.Lookup, FullPullReason)] = [
             (.init(), .noIndex),

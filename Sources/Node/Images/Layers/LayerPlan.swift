@@ -66,6 +66,7 @@ struct LayerPlan: Sendable {
         case chunksOnPeer = "a peer has its chunks, and none has all compressed pieces"
         case piecesOnPeer = "a peer has all compressed pieces"
         case noCopy = "no peer has a complete copy"
+        case piecesFromPeers = "peers sent some or all of its compressed pieces"
         case rebuildFailed = "if it cannot be rebuilt"
         case repositoryFailed = "if the previous repository fails"
         case outage = "if the registry is unavailable"
@@ -97,7 +98,7 @@ struct LayerPlan: Sendable {
     private static let maxRestarts: Int = 2
 
     /// In the order in which they are tried.
-    let routes: [(route: Route, reason: Reason)]
+    private(set) var routes: [(route: Route, reason: Reason)]
     private var position: Int = 0
     private var restarts: Int = 0
     private var isOutage: Bool = false
@@ -143,6 +144,11 @@ struct LayerPlan: Sendable {
         if routes[position + 1].route == .rebuild(isLastResort: true), !isOutage { return .exhausted }
         position += 1
         return .nextRoute
+    }
+
+    /// Peers may deliver although none was known to have the layer when the plan was made.
+    mutating func notePiecesFromPeers() {
+        if routes[position].reason == .noCopy { routes[position].reason = .piecesFromPeers }
     }
 
     /// The routes for `chunkctl explain`, once `route` has delivered the layer.
