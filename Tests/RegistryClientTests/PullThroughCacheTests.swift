@@ -26,6 +26,15 @@ import Testing
         #expect(downloads(of: blob) == 2)
     }
 
+    @Test func aReadThatNeedsARangeDeclinesTheWholeBlob() async throws {
+        let blob: HostedBlob = try await withoutRanges()
+        let taken = Bytes()
+        let result: RangeResult = try await blob.client.blobRange(
+            HostedBlob.digest, of: blob.reference, range: 7..<8, totalSize: HostedBlob.size, needsRange: true,
+            sink: taken.take)
+        #expect(result.isRangeIgnored && taken.all.isEmpty && !blob.client.dropTemporaryCopies())
+    }
+
     @Test func aPausedOrCancelledReaderDoesNotHoldUpTheDownload() async throws {
         let blob: HostedBlob = try await withoutRanges()
         let offers: Bytes = Bytes()

@@ -25,11 +25,12 @@ extension RegistryClient {
     /// again. `bypassingCaches` asks the registry itself, past mirrors, remembered redirects and HTTP caches. It is for
     /// a retry after wrong bytes. `waitsForCache` keeps trying while a pull-through cache fetches the blob, or the
     /// Hub's rate limit lasts; a caller with retries and other sources of its own turns it off. Unless
-    /// `isAwaited`, and at `prefetch` priority, a temporary copy is optional data.
+    /// `isAwaited`, and at `prefetch` priority, a temporary copy is optional data. With `needsRange`, a response with the
+    /// whole blob ends the read at once, and the sink gets none of it.
     package func blobRange(
         _ digest: Digest, of reference: Reference, range: Range<UInt64>, totalSize: UInt64? = nil,
         priority: TransferPriority = .onDemand, control: TransferControl? = nil, bypassingCaches: Bool = false,
-        waitsForCache: Bool = true, isAwaited: Bool = true,
+        waitsForCache: Bool = true, isAwaited: Bool = true, needsRange: Bool = false,
         sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) async throws(RegistryError) -> RangeResult {
         guard range.upperBound <= totalSize ?? UInt64(Int64.max) else {
@@ -40,17 +41,19 @@ extension RegistryClient {
         if let client = try exclusiveClient(for: reference) {
             return try await client.blobRange(
                 digest, of: reference, range: range, totalSize: totalSize, priority: priority, control: control,
-                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, isAwaited: isAwaited, sink: sink)
+                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, isAwaited: isAwaited,
+                needsRange: needsRange, sink: sink)
         }
         let progress = RangeProgress(
-            RangeReader(wanted: range, totalSize: totalSize), isAwaited: isAwaited && priority != .prefetch, sink: sink)
+            RangeReader(wanted: range, totalSize: totalSize), isAwaited: isAwaited && priority != .prefetch,
+            needsRange: needsRange, sink: sink)
         if reference.isHub {
             return try await hubRange(
                 digest, of: reference, progress, priority: priority, control: control,
                 bypassingCaches: bypassingCaches, waits: waitsForCache)
         }
         // A read of the first byte only checks what a blob is, or that it exists.
-        let spooledSize: UInt64? = range == 0..<1 ? nil : totalSize
+        let spooledSize: UInt64? = range == 0..<1 || needsRange ? nil : totalSize
         let end: ContinuousClock.Instant = .now + longWait
         while true {
             let warmed: Int = blobs.withLock { $0.warmed }
@@ -105,7 +108,7 @@ extension RegistryClient {
                 switch try await answer(call, target, wanted: progress.rest, sink: progress.sink(asked: asked)) {
                 case .response(let response): result = response
                 case .spool(let spool):
-                    try await read(spool, call, target, progress)
+                    if !progress.needsRange { try await read(spool, call, target, progress) }
                     return RangeResult(host: call.endpoint.origin.authority, exchanges: exchanges, isRangeIgnored: true)
                 }
                 exchanges += result.exchanges
@@ -213,16 +216,18 @@ final class RangeProgress: Sendable {
     }
 
     let isAwaited: Bool
+    let needsRange: Bool
     private let state: Mutex<State>
     private let next: @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     private let isStopped = Mutex(false)
 
     init(
-        _ reader: RangeReader, isAwaited: Bool = true,
+        _ reader: RangeReader, isAwaited: Bool = true, needsRange: Bool = false,
         sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
     ) {
         state = Mutex(State(reader: reader))
         self.isAwaited = isAwaited
+        self.needsRange = needsRange
         next = sink
     }
 
@@ -282,7 +287,9 @@ final class RangeProgress: Sendable {
                 return self.state.withLock { state in
                     do throws(RegistryError) {
                         try state.reader.accept(head, asked: asked)
-                        return .deliver(limit: .max)
+                        guard self.needsRange, state.reader.isRangeIgnored else { return .deliver(limit: .max) }
+                        self.isStopped.withLock { $0 = true }
+                        return .stop
                     } catch {
                         state.refusal = error
                         return .stop
