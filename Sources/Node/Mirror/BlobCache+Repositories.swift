@@ -38,7 +38,7 @@ extension BlobCache {
     /// Notes that a repository has a blob, if the blob is here. The note is not synced: after a power cut the next pull
     /// makes it again.
     package func note(_ digest: Digest, in repository: String) throws(SystemError) {
-        guard Directory.exists(path(digest)), !isKnown(digest, in: repository) else { return }
+        guard has(digest), !isKnown(digest, in: repository) else { return }
         let line = Array((repository + "\n").utf8)
         let file = try File(
             path: repositoriesPath(digest), flags: O_WRONLY | O_CREAT | O_APPEND | O_NOFOLLOW, mode: 0o600)

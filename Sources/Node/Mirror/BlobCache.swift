@@ -10,6 +10,8 @@ import Synchronization
 ///
 /// A file gets its name only after its bytes were hashed and synced. A file from an earlier process is hashed before it
 /// is first served. So a torn file is never served, whatever the disk did.
+///
+/// With a `ContainerdStore`, a blob stays here without a file of its own for as long as containerd keeps it.
 package final class BlobCache: Sendable {
     private struct Entry {
         let size: UInt64
@@ -23,6 +25,11 @@ package final class BlobCache: Sendable {
         var leases = 0
         /// The time when this process last wrote or served it.
         var used: Monotonic?
+        /// False if only containerd has the bytes.
+        var isOwn: Bool = true
+
+        var ownBytes: UInt64 { isOwn ? size : 0 }
+        var isEvictable: Bool { isOwn && leases == 0 }
     }
 
     private struct State {
@@ -33,6 +40,17 @@ package final class BlobCache: Sendable {
         var uses: UInt64 = 0
         var hashedBytes: UInt64 = 0
         var temporaries: UInt64 = 0
+        var drafts: Int = 0
+        /// The time when a download last ended, or a blob was opened.
+        var lastPull: Monotonic = .now
+        /// Verified blobs beyond the quota, which containerd is still receiving.
+        var expected: [Digest: (size: UInt64, origin: String, since: Monotonic)] = [:]
+
+        /// Gives up a blob's own file. The blob stays if containerd has it.
+        mutating func evict(_ digest: Digest, isDuplicate: Bool) {
+            bytes -= entries[digest]?.ownBytes ?? 0
+            if isDuplicate { entries[digest]?.isOwn = false } else { entries[digest] = nil }
+        }
     }
 
     /// Limit of small blobs. Every image leaves its config, and the quota alone would keep millions of them.
@@ -41,24 +59,29 @@ package final class BlobCache: Sendable {
     /// Limit of the age of the time of use on disk. It is not written at each use, because that changes the file's
     /// stamp.
     private static let touchMilliseconds = 3_600_000
+    /// Time in which containerd must store a blob beyond the quota.
+    private static let expectedFor: Duration = .seconds(3600)
     /// Number of bytes hashed at once.
     private static let pieceBytes = 1 << 20
 
     private let directory: String
     package let quota: UInt64
     private let budget: SpaceBudget
+    let contentStore: ContainerdStore?
     private let state = Mutex(State())
     private let evicted: @Sendable (Digest) -> Void
 
     /// Makes the directories, deletes half-written files, and takes in the blobs that are there. `evicted` is called
     /// for each blob that is removed, on the thread that removes it.
     package init(
-        directory: String, quota: UInt64, budget: SpaceBudget? = nil, evicted: @escaping @Sendable (Digest) -> Void
+        directory: String, quota: UInt64, budget: SpaceBudget? = nil, containerdBlobs: String? = nil,
+        evicted: @escaping @Sendable (Digest) -> Void
     ) throws(SystemError) {
         self.directory = directory
         self.quota = quota
         self.budget = budget ?? SpaceBudget(directory: directory)
         self.evicted = evicted
+        contentStore = containerdBlobs.map { ContainerdStore(directory: $0) }
         try Directory.create(directory, mode: 0o700)
         for name in ["blobs", "new", "places"] { try Directory.create("\(directory)/\(name)", mode: 0o700) }
         for name in try Directory.names(directory + "/new") { unlink("\(directory)/new/\(name)") }
@@ -84,9 +107,17 @@ package final class BlobCache: Sendable {
                 state.bytes += blob.size
             }
         }
+        for name in try Directory.names(directory + "/places") {
+            guard let digest = Digest(hex: name), !Directory.exists(path(digest)) else { continue }
+            if let size = contentStore?.size(of: digest) {
+                state.withLock { $0.entries[digest] = Entry(size: size, use: 0, isOwn: false) }
+            } else if contentStore?.isReadable(digest) != true {
+                unlink(repositoriesPath(digest))
+            }
+        }
     }
 
-    /// Bytes of the blobs that are here.
+    /// Bytes of the cache's own files.
     package var bytes: UInt64 { state.withLock { $0.bytes } }
 
     /// Bytes read back and hashed so far.
@@ -133,6 +164,7 @@ package final class BlobCache: Sendable {
             state.uses += 1
             entry.use = state.uses
             entry.leases += 1
+            if size > Self.smallSize { state.lastPull = .now }
             let isTouched =
                 entry.touched.map { Monotonic.now.milliseconds(since: $0) < Self.touchMilliseconds } ?? false
             if !isTouched { entry.touched = .now }
@@ -142,7 +174,7 @@ package final class BlobCache: Sendable {
         guard let (entry, isTouched) = found else { return nil }
         let end: @Sendable () -> Void = { [weak self] in self?.release(digest) }
         let file: File
-        do throws(SystemError) { file = try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
+        do throws(SystemError) { file = try openFile(digest) } catch {
             end()
             noteUnreadable(digest, error)
             return nil
@@ -150,7 +182,7 @@ package final class BlobCache: Sendable {
         let lease = Lease(file: file, size: size, end: end)
         var stamp = try? FileStamp(file)
         let isRight = Self.isRecent(entry.hashed, trust) && stamp != nil && stamp == entry.stamp
-        if !isTouched {
+        if !isTouched, entry.isOwn {
             // The next start reads the order of use from the file's time. A file system that keeps no times loses only
             // this order.
             futimens(file.descriptor, nil)
@@ -180,9 +212,18 @@ package final class BlobCache: Sendable {
     /// A blob's file, for a reader that verifies the bytes itself.
     func unverifiedFile(_ digest: Digest) -> File? {
         guard has(digest) else { return nil }
-        do throws(SystemError) { return try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
+        do throws(SystemError) { return try openFile(digest) } catch {
             noteUnreadable(digest, error)
             return nil
+        }
+    }
+
+    private func openFile(_ digest: Digest) throws(SystemError) -> File {
+        do throws(SystemError) { return try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
+            guard error.errno == ENOENT, let contentStore, state.withLock({ $0.entries[digest]?.isOwn }) == false else {
+                throw error
+            }
+            return try File(path: contentStore.path(digest), flags: O_RDONLY | O_NOFOLLOW)
         }
     }
 
@@ -265,6 +306,7 @@ package final class BlobCache: Sendable {
         let number = try state.withLock { state in
             guard state.bytes + state.reserved + size <= quota else { throw NoRoom.quota }
             state.reserved += size
+            state.drafts += 1
             state.temporaries += 1
             return state.temporaries
         }
@@ -272,9 +314,11 @@ package final class BlobCache: Sendable {
             let reservation: SpaceBudget.Reservation = try reserve(size)
             let path = "\(directory)/new/\(digest.hex).\(number)"
             let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW)
-            return Draft(file: file, size: size, path: path, reservation) { [weak self] in self?.unreserve(size) }
+            return Draft(file: file, size: size, path: path, reservation) { [weak self] in
+                self?.endDraft(reserved: size)
+            }
         } catch {
-            unreserve(size)
+            endDraft(reserved: size)
             throw error
         }
     }
@@ -282,7 +326,9 @@ package final class BlobCache: Sendable {
     /// Begins to write a blob outside the quota. Its file has no name, and ends with its last reader.
     func beginUncached(size: UInt64) throws -> Draft {
         let reservation: SpaceBudget.Reservation = try reserve(size)
-        return Draft(file: try File.scratch(in: directory + "/new"), size: size, path: nil, reservation) {}
+        let file = try File.scratch(in: directory + "/new")
+        state.withLock { $0.drafts += 1 }
+        return Draft(file: file, size: size, path: nil, reservation) { [weak self] in self?.endDraft(reserved: 0) }
     }
 
     /// A lazy pull needs its config, also while only peers have it.
@@ -294,22 +340,33 @@ package final class BlobCache: Sendable {
         }
     }
 
-    private func unreserve(_ size: UInt64) { state.withLock { $0.reserved -= size } }
+    private func endDraft(reserved: UInt64) {
+        state.withLock { state in
+            state.reserved -= reserved
+            state.drafts -= 1
+            state.lastPull = .now
+        }
+    }
+
+    private func writeOrigin(_ origin: String, of digest: Digest, size: UInt64) throws(SystemError) {
+        let position: Int32 = has(digest, size: size) ? O_APPEND : O_TRUNC
+        try File(path: repositoriesPath(digest), flags: O_WRONLY | O_CREAT | position | O_NOFOLLOW, mode: 0o600)
+            .writeAll(Array("\(origin)\n".utf8), at: 0)
+    }
 
     /// Takes in a draft. The caller must have hashed its bytes and found that they match the digest.
     package func commit(_ draft: Draft, _ digest: Digest, from origin: String? = nil) throws(SystemError) -> Lease {
-        guard let temporary = draft.path else { return Lease(file: draft.file, size: draft.size) {} }
-        try draft.file.dataSync()
-        if let origin {
-            let position: Int32 = has(digest, size: draft.size) ? O_APPEND : O_TRUNC
-            try File(path: repositoriesPath(digest), flags: O_WRONLY | O_CREAT | position | O_NOFOLLOW, mode: 0o600)
-                .writeAll(Array("\(origin)\n".utf8), at: 0)
+        guard let temporary = draft.path else {
+            if contentStore != nil, let origin { state.withLock { $0.expected[digest] = (draft.size, origin, .now) } }
+            return Lease(file: draft.file, size: draft.size) {}
         }
+        try draft.file.dataSync()
+        if let origin { try writeOrigin(origin, of: digest, size: draft.size) }
         try Directory.rename(temporary, to: path(digest))
         let stamp = try? FileStamp(draft.file)
         state.withLock { state in
             state.uses += 1
-            if let old = state.entries[digest] { state.bytes -= old.size }
+            if let old = state.entries[digest] { state.bytes -= old.ownBytes }
             state.entries[digest] = Entry(
                 size: draft.size, use: state.uses, hashed: .now, stamp: stamp, touched: .now,
                 leases: (state.entries[digest]?.leases ?? 0) + 1, used: .now)
@@ -318,16 +375,67 @@ package final class BlobCache: Sendable {
         return Lease(file: draft.file, size: draft.size) { [weak self] in self?.release(digest) }
     }
 
+    // MARK: - containerd's copies
+
+    /// Forgets the blobs that containerd has removed, and deletes its own copies of the layers that containerd keeps.
+    /// Returns the blobs beyond the quota that containerd has received since the last call.
+    func followContentStore(settlingTime: Duration = ContainerdStore.settlingTime) -> Set<Digest> {
+        let known: [Digest: Entry] = state.withLock { $0.entries.filter { !$1.isOwn || $1.size > Self.smallSize } }
+        for (digest, seen) in known {
+            let isDuplicate: Bool =
+                seen.isOwn ? contentStore?.size(of: digest) == seen.size : contentStore?.isReadable(digest) == true
+            guard isDuplicate == seen.isOwn else { continue }
+            let isEvicted: Bool = state.withLock { state in
+                guard let entry = state.entries[digest], entry.isOwn == seen.isOwn, entry.leases == 0 else {
+                    return false
+                }
+                if entry.isOwn, state.drafts > 0 || Self.isRecent(state.lastPull, settlingTime) { return false }
+                state.evict(digest, isDuplicate: isDuplicate)
+                return true
+            }
+            if isEvicted { delete(digest) }
+        }
+        return takeInExpected()
+    }
+
+    private func takeInExpected() -> Set<Digest> {
+        var added: Set<Digest> = []
+        for (digest, blob) in state.withLock({ $0.expected }) {
+            if contentStore?.size(of: digest) == blob.size {
+                tolerating("cannot record the origin of a mirrored blob") {
+                    try writeOrigin(blob.origin, of: digest, size: blob.size)
+                    state.withLock {
+                        $0.entries[digest] = $0.entries[digest] ?? Entry(size: blob.size, use: $0.uses, isOwn: false)
+                    }
+                    added.insert(digest)
+                    return ()
+                }
+            } else if Self.isRecent(blob.since, Self.expectedFor) {
+                continue
+            }
+            state.withLock { $0.expected[digest] = nil }
+        }
+        return added
+    }
+
+    /// The blobs that have a file both here and in containerd's store.
+    private func duplicates() -> Set<Digest> {
+        guard let contentStore else { return [] }
+        return Set(state.withLock { $0.entries }.filter { $1.isOwn && contentStore.size(of: $0) == $1.size }.keys)
+    }
+
     // MARK: - Removing
 
     /// Evicts the least recently used blobs that are not being sent, until `size` more bytes fit.
     private func evict(toFit size: UInt64) {
         evictSmall()
+        guard state.withLock({ $0.bytes + $0.reserved + size > quota }) else { return }
+        let duplicates: Set<Digest> = duplicates()
         while true {
             let victim = state.withLock { state -> Digest? in
                 guard state.bytes + state.reserved + size > quota else { return nil }
-                let victim = state.entries.filter { $0.value.leases == 0 }.min { $0.value.use < $1.value.use }?.key
-                if let victim, let entry = state.entries.removeValue(forKey: victim) { state.bytes -= entry.size }
+                let victim = state.entries.filter { $0.value.isEvictable }.min { $0.value.use < $1.value.use }?.key
+                if let victim { state.evict(victim, isDuplicate: duplicates.contains(victim)) }
                 return victim
             }
             guard let victim else { return }
@@ -344,7 +452,7 @@ package final class BlobCache: Sendable {
             }
             guard small.count >= Self.maxSmallBlobs else { return [] }
             let oldest: [Digest] = small.sorted { $0.use < $1.use }.dropLast(Self.maxSmallBlobs / 8 * 7).map(\.digest)
-            for digest in oldest { state.bytes -= state.entries.removeValue(forKey: digest)?.size ?? 0 }
+            for digest in oldest { state.evict(digest, isDuplicate: false) }
             return oldest
         }
         for victim in victims { delete(victim) }
@@ -354,12 +462,12 @@ package final class BlobCache: Sendable {
     /// freed.
     package func shrink(by bytes: UInt64, unusedFor age: Duration) -> UInt64 {
         var freed: UInt64 = 0
+        let duplicates: Set<Digest> = duplicates()
         let victims: [Digest] = state.withLock { state in
             var victims: [Digest] = []
-            let unused = state.entries.filter { $0.value.leases == 0 && !Self.isRecent($0.value.used, age) }
+            let unused = state.entries.filter { $0.value.isEvictable && !Self.isRecent($0.value.used, age) }
             for (digest, entry) in unused.sorted(by: { $0.value.use < $1.value.use }) where freed < bytes {
-                state.entries[digest] = nil
-                state.bytes -= entry.size
+                state.evict(digest, isDuplicate: duplicates.contains(digest))
                 freed += entry.size
                 victims.append(digest)
             }
@@ -373,14 +481,16 @@ package final class BlobCache: Sendable {
     private func remove(_ digest: Digest) {
         let entry = state.withLock { state in
             let entry = state.entries.removeValue(forKey: digest)
-            state.bytes -= entry?.size ?? 0
+            state.bytes -= entry?.ownBytes ?? 0
             return entry
         }
         if entry != nil { delete(digest) }
     }
 
     private func delete(_ digest: Digest) {
-        for path in [path(digest), repositoriesPath(digest)] { unlink(path) }
+        unlink(path(digest))
+        if state.withLock({ $0.entries[digest]?.isOwn }) == false { return }
+        unlink(repositoriesPath(digest))
         evicted(digest)
     }
 }

@@ -1,0 +1,82 @@
+import ChunkCore
+import Glibc
+import Integrity
+import LinuxSystem
+import TestSupport
+import Testing
+
+@testable import Mirror
+
+@Suite("The mirror's cache beside containerd's content store") struct ContainerdStoreTests {
+    private let directory: TemporaryDirectory
+    private let bytes = BlobCacheTests.bytes(1, 100_000)
+    private let size: UInt64 = 100_000
+    private let origin = "registry.example/app"
+    private var digest: Digest { SHA256.hash(bytes) }
+    private var stored: String { "\(directory.path)/\(digest.hex)" }
+
+    init() throws { directory = try TemporaryDirectory(prefix: "chunkd-mirror") }
+
+    private func open(quota: UInt64 = 150_000) throws -> BlobCache {
+        try BlobCache(directory: directory.path + "/mirror", quota: quota, containerdBlobs: directory.path) { _ in }
+    }
+
+    private func download(to cache: BlobCache) throws {
+        let draft = try size > cache.quota ? cache.beginUncached(size: size) : cache.begin(digest, size: size)
+        try draft.file.writeAll(bytes, at: 0)
+        _ = try cache.commit(draft, digest, from: origin)
+    }
+
+    private func isServed(by cache: BlobCache) throws -> Bool {
+        try cache.open(digest, size: size, trust: .seconds(300))?.file.contents(limit: 1 << 20) == bytes
+            && cache.isKnown(digest, in: origin)
+    }
+
+    enum Cause: CaseIterable { case settled, quota, fullDisk }
+
+    @Test(arguments: Cause.allCases) func aLayerOutlivesItsOwnFileUntilContainerdRemovesIt(_ cause: Cause) throws {
+        let cache = try open()
+        try download(to: cache)
+        try Directory.replaceFile(stored, bytes)
+        switch cause {
+        case .settled: _ = cache.followContentStore(settlingTime: .zero)
+        case .quota: _ = try cache.begin(SHA256.hash([1]), size: size)
+        case .fullDisk: #expect(cache.shrink(by: .max, unusedFor: .zero) == size)
+        }
+        #expect(cache.bytes == 0 && !Directory.exists(cache.path(digest)))
+        #expect(cache.shrink(by: .max, unusedFor: .zero) == 0)
+        #expect(try isServed(by: cache))
+        #expect(try isServed(by: open()), "after a restart")
+        unlink(stored)
+        _ = cache.followContentStore()
+        #expect(!cache.has(digest) && cache.repositories(of: digest).isEmpty)
+    }
+
+    @Test func aLayerThatContainerdDiscardsStaysCached() throws {
+        let cache = try open()
+        try download(to: cache)
+        try Directory.replaceFile(stored, bytes)
+        _ = cache.followContentStore()
+        let nextLayer = try cache.beginUncached(size: size)
+        withExtendedLifetime(nextLayer) { _ = cache.followContentStore(settlingTime: .zero) }
+        unlink(stored)
+        _ = cache.followContentStore(settlingTime: .zero)
+        #expect(try isServed(by: cache))
+    }
+
+    @Test(arguments: [true, false]) func aLayerBeyondTheQuotaIsServedIfContainerdsCopyIsIntact(isIntact: Bool) throws {
+        let cache = try open(quota: 0)
+        try download(to: cache)
+        #expect(cache.followContentStore().isEmpty)
+        try Directory.replaceFile(stored, isIntact ? bytes : bytes.map { ~$0 })
+        #expect(cache.followContentStore() == [digest])
+        #expect(try isServed(by: cache) == isIntact)
+        #expect(cache.has(digest) == isIntact && cache.bytes == 0 && Directory.exists(stored))
+    }
+
+    @Test func aBlobOfUnknownOriginIsNotServed() throws {
+        try Directory.replaceFile(stored, bytes)
+        let cache = try open()
+        #expect(cache.followContentStore().isEmpty && cache.unverifiedFile(digest) == nil)
+    }
+}
