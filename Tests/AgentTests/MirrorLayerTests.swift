@@ -1,5 +1,6 @@
 import ChunkCore
 import Concurrency
+import Glibc
 import HTTPTransfer
 import Integrity
 import LinuxSystem
@@ -111,6 +112,23 @@ import Testing
             barrier.isOpen.store(true, ordering: .sequentiallyConsistent)
             for pull in [first] + others { try await pull.value }
             #expect(nodes.reduce(0) { $0 + $1.bytes(from: registry) } <= base.count * 105 / 100)
+        }
+    }
+
+    /// Without diff IDs, the spool belongs to the image, and outlasts the download.
+    @Test func theSpoolUsesTheCachesFileAndSurvivesItsDamage() async throws {
+        let image = try await OCIImage.push(to: registry, "app", layers: [[1], base])
+        try await with(2) { nodes in
+            let mirror: MirrorRig = nodes[0].mirror
+            let layer: Digest = image.digests[2]
+            try await mirror.pull(image)
+            let table = try #require(nodes[0].rig.exchange.keep(layer, from: image.repository)?.tables[layer])
+            let cached = try FileIdentity(path: mirror.path(layer))
+            let files: [FileIdentity] = try table.held.values.map { try FileIdentity(descriptor: $0.file.descriptor) }
+            #expect(files == [cached, cached])
+            try File(path: mirror.path(layer), flags: O_WRONLY).writeAll([9], at: 0)
+            #expect(await mirror.endpoint.service.open(layer, size: UInt64(base.count), trust: .zero) == nil)
+            try await mirror.pull(image)
         }
     }
 

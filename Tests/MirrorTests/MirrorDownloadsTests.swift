@@ -37,7 +37,8 @@ import Testing
         let verified = Signal()
         let running = try downloads.join(blob, of: "app") { download in
             let draft = try cache.begin(blob.digest, size: blob.size)
-            try download.write(bytes, at: 0, to: draft.file, isFromOrigin: true)
+            try draft.file.writeAll(bytes, at: 0)
+            download.noteWritten(0..<blob.size, to: draft.file, isFromOrigin: true)
             await verified.wait(after: 0)
             return try cache.commit(draft, blob.digest)
         }
@@ -63,7 +64,9 @@ import Testing
             throw MirrorDownload.Failure.stopping
         }
         let file = try File.memory(name: "draft")
-        for offset: UInt64 in 0..<3 { try running.download.write([0], at: offset, to: file, isFromOrigin: offset != 1) }
+        for offset: UInt64 in 0..<3 {
+            running.download.noteWritten(offset..<offset + 1, to: file, isFromOrigin: offset != 1)
+        }
         #expect(try await running.bytes(from: 0, within: .zero)?.end == 1)
         let place = try await running.place(of: 1, interval: .zero) { _ in 7 }
         let isFromOrigin = if case .byte(7) = place { true } else { false }
@@ -87,7 +90,8 @@ import Testing
     func failed() async throws {
         let running = try downloads.join(blob, of: "app") { download in
             let draft = try cache.begin(blob.digest, size: blob.size)
-            try download.write(bytes, at: 0, to: draft.file, isFromOrigin: false)
+            try draft.file.writeAll(bytes, at: 0)
+            download.noteWritten(0..<blob.size, to: draft.file, isFromOrigin: false)
             throw MirrorDownload.Failure.registry
         }
         await #expect(throws: MirrorDownload.Failure.registry) {

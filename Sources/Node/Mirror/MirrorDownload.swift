@@ -45,13 +45,12 @@ final class MirrorDownload: Hashable, Sendable {
     static func == (left: MirrorDownload, right: MirrorDownload) -> Bool { left === right }
     func hash(into hasher: inout Hasher) { hasher.combine(blob.digest) }
 
-    /// Writes the next piece to the download's file. It blocks.
-    func write(_ bytes: [UInt8], at offset: UInt64, to file: File, isFromOrigin: Bool) throws(SystemError) {
-        try file.writeAll(bytes, at: offset)
+    /// Notes that the next piece is in the download's file.
+    func noteWritten(_ range: Range<UInt64>, to file: File, isFromOrigin: Bool) {
         state.withLock { state in
             state.file = file
-            state.written = offset + UInt64(bytes.count)
-            if isFromOrigin, state.readable == offset { state.readable = min(state.written, blob.size - 1) }
+            state.written = range.upperBound
+            if isFromOrigin, state.readable == range.lowerBound { state.readable = min(state.written, blob.size - 1) }
         }
         progress.wake()
     }

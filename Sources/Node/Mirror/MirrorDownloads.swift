@@ -177,7 +177,7 @@ extension MirrorService {
         let sharing: BlobDownloader.Sharing? = await sharing(of: blob, in: image, access)
         let draft: BlobCache.Draft = try await disk.run {
             do { return try cache.begin(blob.digest, size: blob.size) } catch BlobCache.NoRoom.quota {
-                guard sharing != nil else { throw BlobCache.NoRoom.quota }
+                guard sharing != nil || cache.contentStore != nil else { throw BlobCache.NoRoom.quota }
                 return try cache.beginUncached(size: blob.size)
             }
         }
@@ -187,14 +187,14 @@ extension MirrorService {
         var fetcher = PieceFetcher(access.client, meter: dependencies.meter)
         // A config must not wait behind the pieces of other images.
         if blob.size <= LayerPieces.size { fetcher.priority = .onDemand }
-        try await dependencies.downloader.download(
+        let unasked: UInt64 = try await dependencies.downloader.download(
             blob, of: reference, sharing: sharing, with: fetcher, on: disk,
             onSent: { [sent = dependencies.mirrorMetrics.sentToPeers] in sent.increment(by: $0) },
-            into: { [weak draft] bytes, offset, isFromOrigin in
-                // A disk thread may hold this closure for longer than a failed draft should exist.
-                try draft?.takeSpace(UInt64(bytes.count))
-                try download.write(bytes, at: offset, to: file, isFromOrigin: isFromOrigin)
-            })
+            // A disk thread may hold this closure for longer than a failed draft should exist.
+            into: BlobDraft(file) { [weak draft] in try draft?.takeSpace($0) },
+            progress: { download.noteWritten($0, to: file, isFromOrigin: $1) })
+        dependencies.mirrorMetrics.bytes["registry"].increment(by: unasked)
+        dependencies.metrics.downloadedBytes["registry"].increment(by: unasked)
         syncs.cancel()
         // The kernel reports a failed write only once.
         try await syncs.value

@@ -21,21 +21,24 @@ package final class MirrorEndpoint: Sendable {
     private static let diskThreads: Int = max(3, Processors.usable)
     /// Limit of requests per operation. It is low, since containerd goes on at the registry by itself.
     private static let attempts = 2
+    private static let contentStoreInterval: Duration = .seconds(10)
 
     let service: MirrorService
     private let settings: AgentSettings.Mirror
+    private let following = Mutex<Task<Void, Never>?>(nil)
     private let registry: RegistryClient
     private var dependencies: MirrorService.Dependencies { service.dependencies }
     private let server = Mutex<HTTPServer?>(nil)
     package let servedPort: ServedPort
 
     /// Opens the cache. This blocks on file I/O.
+    /// - Parameter containerdBlobs: the directory of containerd's blobs, if they may replace the cache's copies.
     /// - Parameter limit: waits until the rate limits allow so many bytes from a registry.
     package init(
         _ settings: AgentSettings.Mirror, directory: String, budget: SpaceBudget? = nil,
         registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
-        mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil,
+        mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil, containerdBlobs: String? = nil,
         downloader: BlobDownloader, limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
@@ -43,7 +46,9 @@ package final class MirrorEndpoint: Sendable {
         registry = RegistryClient(
             configuration: Self.impatient(configuration), budget: budget, observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
-        let cache = try BlobCache(directory: directory, quota: settings.quotaBytes, budget: budget) { _ in
+        let cache = try BlobCache(
+            directory: directory, quota: settings.quotaBytes, budget: budget, containerdBlobs: containerdBlobs
+        ) { _ in
             mirrorMetrics.evicted.increment()
         }
         let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
@@ -84,6 +89,13 @@ package final class MirrorEndpoint: Sendable {
         return freed
     }
 
+    private func followContentStore() {
+        let task = Task { [service] in
+            while (try? await Task.sleep(for: Self.contentStoreInterval)) != nil { await service.followContentStore() }
+        }
+        following.withLock { $0 = task }
+    }
+
     private static func impatient(_ configuration: RegistryConfiguration) -> RegistryConfiguration {
         var configuration = configuration
         configuration.servesOthers = true
@@ -113,6 +125,7 @@ package final class MirrorEndpoint: Sendable {
     /// - Parameter waitsForImages: whether to return only once the images of an earlier process are shared again.
     package func run(waitsForImages: Bool = true, onShortage: @escaping @Sendable () -> Void = {}) async {
         dependencies.downloader.offerToPulls(service)
+        if dependencies.cache.contentStore != nil { followContentStore() }
         let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
@@ -137,9 +150,10 @@ package final class MirrorEndpoint: Sendable {
 
     package func stop() async {
         await service.restoring.withLock { $0 }?.value
-        let reviewing: Task<Void, Never>? = service.reviewing.withLock { $0.take() }
-        reviewing?.cancel()
-        await reviewing?.value
+        for task in [service.reviewing.withLock { $0.take() }, following.withLock { $0.take() }] {
+            task?.cancel()
+            await task?.value
+        }
         service.pullObserver.withLock { $0 = nil }
         dependencies.downloader.offerToPulls(nil)
         service.isStopped.store(true, ordering: .relaxed)

@@ -1,12 +1,14 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import HTTPTransfer
 import Images
 import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
+import Telemetry
 
 // Shares layers with peers and with this node's pulls: docs/internals/formats/mirror.md, "Among peers".
 extension MirrorService: LocalBlobs {
@@ -22,12 +24,13 @@ extension MirrorService: LocalBlobs {
         guard let cluster = dependencies.cluster, let image, let id = image.id else { return nil }
         let isSinglePiece: Bool = blob.size <= LayerPieces.size
         if dependencies.downloader.keepsPieces, image.largeLayers.contains(where: { $0.digest == blob.digest }) {
-            if !cluster.hasOlderMembers, dependencies.sharing.sharesLayers(of: image.repository.name),
-                let key = await key(of: blob, in: image, access.client)
-            {
-                return .pieces(LayerExchange.Unit(blob, key: key))
+            let mayHaveKey: Bool =
+                !cluster.hasOlderMembers && dependencies.sharing.sharesLayers(of: image.repository.name)
+            let unit: LayerExchange.Unit? = try? await withTimeout(Self.timeout) {
+                try await self.unit(of: blob, in: image, mayHaveKey: mayHaveKey, access.client)
             }
-            if !isSinglePiece { return .pieces(image.unit(for: [blob.digest])) }
+            if let unit, unit.isOfLayer { return .pieces(unit) }
+            if !isSinglePiece { return .pieces(unit ?? image.unit(for: [blob.digest])) }
         }
         guard isSinglePiece, let number = image.blobs.firstIndex(where: { $0.digest == blob.digest }) else {
             return nil
@@ -35,22 +38,30 @@ extension MirrorService: LocalBlobs {
         return cluster.partTable.part(number, of: id).map { .part($0) }
     }
 
-    /// Nil if the repository does not serve the layer's sample to this client, or the image has no diff IDs.
-    private func key(of blob: Descriptor, in image: MirrorImageTable.Image, _ client: RegistryClient) async -> LayerKey?
-    {
-        let cached: [UInt8]? = await dependencies.disk.run { self.cachedConfig(of: image) }
-        return try? await withTimeout(Self.timeout) { () async throws -> LayerKey? in
-            var config: [UInt8]? = cached
-            if config == nil {
-                config = try await client.blob(image.blobs[0], of: image.repository, limit: OCILimits.maxConfigSize)
-            }
-            guard let layer = image.tarLayers(config).first(where: { $0.descriptor.digest == blob.digest }) else {
-                return nil
-            }
-            let sample: [UInt8] = try await client.blob(
-                blob, range: LayerKey.sampleRange(ofSize: blob.size), of: image.repository, bypassingCaches: false)
-            return LayerKey(host: image.repository.registry, layer, sample: sample)
+    /// The layer under its key if it has one, and otherwise as a part of its image. Throws if the repository does not
+    /// serve it to this client.
+    private func unit(
+        of blob: Descriptor, in image: MirrorImageTable.Image, mayHaveKey: Bool, _ client: RegistryClient
+    ) async throws -> LayerExchange.Unit {
+        var config: [UInt8]? = mayHaveKey ? await dependencies.disk.run { self.cachedConfig(of: image) } : nil
+        if mayHaveKey, config == nil {
+            config = try await client.blob(image.blobs[0], of: image.repository, limit: OCILimits.maxConfigSize)
         }
+        let layer: OCIImage.Layer? = image.tarLayers(config).first { $0.descriptor.digest == blob.digest }
+        var unit: LayerExchange.Unit = image.unit(for: [blob.digest])
+        if layer == nil, blob.size <= LayerPieces.size { return unit }
+        // Without ranges, the sample would cost each node the whole layer.
+        let sample = Monitor<[UInt8]>([])
+        unit.ignoresRanges = try await client.blobRange(
+            blob.digest, of: image.repository, range: LayerKey.sampleRange(ofSize: blob.size), totalSize: blob.size,
+            needsRange: true
+        ) { bytes in
+            sample.withLock { $0.append(contentsOf: bytes) }
+            return .continue
+        }.isRangeIgnored
+        guard let layer, !unit.ignoresRanges else { return unit }
+        return LayerExchange.Unit(
+            blob, key: LayerKey(host: image.repository.registry, layer, sample: sample.withLock { $0 }))
     }
 
     // MARK: - Cached layers
@@ -76,6 +87,15 @@ extension MirrorService: LocalBlobs {
                 }
             }
         }
+    }
+
+    /// Updates the cache from containerd's content store, and announces the layers that have appeared there.
+    func followContentStore() async {
+        let cache: BlobCache = dependencies.cache
+        let added: Set<Digest> = await dependencies.disk.run { cache.followContentStore() }
+        dependencies.mirrorMetrics.cacheBytes.set(cache.bytes)
+        guard !added.isEmpty else { return }
+        for id in imageTable.withLock({ $0.ids(withAnyOf: added) }) { await shareLayers(of: id) }
     }
 
     func share(_ unit: LayerExchange.Unit) {

@@ -28,6 +28,8 @@ package struct PartSet: Sendable {
     package let key: ManifestKey?
     let kind: Kind
     private let contents: Contents
+    /// The fetch tree of all listed parts; nil if each has its own.
+    private var tree: UInt64?
 
     /// The config and layers of an image in the manifest's order, each digest once.
     package init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?) {
@@ -38,7 +40,10 @@ package struct PartSet: Sendable {
     }
 
     /// The pieces of an image's layers, or of a single layer under its own key.
-    package init(_ name: Digest, _ pieces: LayerPieces, key: ManifestKey?, isOfLayer: Bool = false) {
+    package init(
+        _ name: Digest, _ pieces: LayerPieces, key: ManifestKey?, isOfLayer: Bool = false, hasOneTree: Bool = false
+    ) {
+        tree = hasOneTree ? 0 : nil
         let descriptors: [Descriptor] = pieces.descriptors
         id = .layers(name, key: key)
         self.key = key
@@ -65,7 +70,7 @@ package struct PartSet: Sendable {
         case .listed(let parts, _):
             PeerPart(
                 kind: kind == .imageBlobs ? .blob : .piece, id: id, number: number, count: count, key: key,
-                digest: parts[number].digest, size: parts[number].size)
+                digest: parts[number].digest, size: parts[number].size, tree: tree)
         case .file(let layer, let size):
             PeerPart(
                 kind: .piece, id: id, number: number, count: count, key: key,

@@ -29,9 +29,9 @@ package struct BlobDownloader: Sendable {
         case part(PeerPart)
     }
 
-    /// Takes the pieces in order, and again from the start after a peer's wrong bytes.
+    /// Learns of the written pieces in order, and again from the start after a peer's wrong bytes.
     /// `isFromOrigin`: this node has the piece from the download's own repository.
-    package typealias Sink = @Sendable (_ bytes: [UInt8], _ offset: UInt64, _ isFromOrigin: Bool) throws -> Void
+    package typealias Progress = @Sendable (_ range: Range<UInt64>, _ isFromOrigin: Bool) -> Void
 
     private struct SinglePiece: PieceStore {
         let name: PeerPart
@@ -51,6 +51,8 @@ package struct BlobDownloader: Sendable {
 
     /// Slower pieces are fetched one at a time. Together they would take longer than peers wait for one.
     private static let slowPiece: Duration = .seconds(3)
+    /// `PartTable` stops looking for a download's peers ten minutes after it has last joined.
+    private static let joinInterval: Duration = .seconds(120)
 
     let engine: DownloadEngine
     let exchange: LayerExchange?
@@ -68,18 +70,23 @@ package struct BlobDownloader: Sendable {
     /// Frees the spool of a layer that the mirror now serves from its cache.
     package func release(_ unit: LayerExchange.Unit) { exchange?.dropMirrored(unit) }
 
-    /// Returns once the sink has bytes that match the blob's digest.
+    /// Returns once the draft has bytes that match the blob's digest.
     /// - Parameter onSent: gets the size of each piece that a peer takes from the spool.
+    /// - Returns: the bytes that the origin has sent unasked, which the fetcher has not counted.
     package func download(
         _ blob: Descriptor, of origin: Reference, sharing: Sharing?, with fetcher: PieceFetcher, on work: WorkQueue,
-        onSent: @escaping @Sendable (UInt64) -> Void, into sink: @escaping Sink
-    ) async throws {
+        onSent: @escaping @Sendable (UInt64) -> Void, into draft: BlobDraft, progress: Progress
+    ) async throws -> UInt64 {
         // No piece is retried, since the client continues at the registry.
-        let source = PieceSource(
+        var source = PieceSource(
             origin: origin, fetcher: fetcher, peers: exchange?.cluster, engine: engine, priority: .demand,
             stalls: StalledDownloads(), work: work, timeout: .zero, isForMirror: true, onSent: onSent)
         var spool: LayerSpool?
-        if case .pieces(let unit) = sharing { spool = await exchange?.join([unit], from: source).pulls[0] }
+        if case .pieces(let unit) = sharing {
+            source.followsPace = true
+            source.ignoresRanges = unit.ignoresRanges
+            spool = await exchange?.join([unit], from: source).pulls[0]
+        }
         defer { spool?.end() }
         var unkept: UnkeptPieces?
         if spool == nil, source.peers?.isAlone == false, case .pieces(let unit) = sharing {
@@ -90,27 +97,34 @@ package struct BlobDownloader: Sendable {
         var download = PieceDownload(table: PieceTable(blob), store: unkept, source: source)
         if let table = spool?.tables[blob.digest], table.blob.size == blob.size {
             download = PieceDownload(table: table, store: spool, source: source)
+            table.draft.withLock { $0 = draft }
         } else if case .part(let part) = sharing {
             download = PieceDownload(table: download.table, store: SinglePiece(name: part), source: source)
         }
+        defer { download.table.endDraft() }
         while true {
-            let (found, isFromOrigin) = try await copy(download, into: sink)
-            if found == blob.digest { return download.confirm() }
-            // The sink may have passed the origin's bytes on, so those are not replaced.
-            guard await download.noteDigestMismatch(), !isFromOrigin else {
+            let (found, fromOthers) = try await copy(download, into: draft, progress)
+            if found == blob.digest {
+                download.confirm()
+                return source.ignoresRanges && fromOthers < blob.size ? fromOthers : 0
+            }
+            // The mirror may have passed the origin's bytes on, so those are not replaced.
+            guard await download.noteDigestMismatch(), fromOthers > 0 else {
                 throw RegistryError(
                     .digestMismatch, "blob of \(origin.name) hashes to \(found), expected \(blob.digest)")
             }
         }
     }
 
-    private func copy(_ download: PieceDownload, into sink: @escaping Sink) async throws -> (Digest, isFromOrigin: Bool)
-    {
+    /// Returns the digest of the draft, and the number of its bytes that did not come from the origin.
+    private func copy(
+        _ download: PieceDownload, into draft: BlobDraft, _ progress: Progress
+    ) async throws -> (Digest, fromOthers: UInt64) {
         let table: PieceTable = download.table
         var pieces = download.pieces(of: table.blob.digest, guaranteed: 1, extra: extraPieces) { number in
             // This raises the piece's rank, if a prefetch is fetching it.
             table.noteRelayed(number)
-            return try await download.piece(number)
+            _ = try await download.place(of: number)
         }
         defer {
             pieces.close()
@@ -119,18 +133,25 @@ package struct BlobDownloader: Sendable {
         let hash = BlobHash()
         var window = PieceWindow()
         var width: Int = 1
-        var isAllFromOrigin: Bool = true
+        var fromOthers: UInt64 = 0
+        var joined: ContinuousClock.Instant = .now
         while let piece = try await pieces.next(window: width) {
             window.note(piece.elapsed, wasAwaited: piece.wasAwaited)
-            width = piece.elapsed > Self.slowPiece ? 1 : window.pieces
-            let isFromOrigin: Bool = piece.value.repository == download.source.origin.name
-            if !isFromOrigin { isAllFromOrigin = false }
+            width = piece.elapsed > Self.slowPiece || table.pace == .slow ? 1 : window.pieces
+            let (bytes, location) = try await download.piece(piece.number)
+            let isFromOrigin: Bool = location.repository == download.source.origin.name
+            if !isFromOrigin { fromOthers += UInt64(bytes.count) }
             try await download.source.work.run {
-                try sink(piece.value.bytes, table.range(of: piece.number).lowerBound, isFromOrigin)
-                piece.value.bytes.withUnsafeBytes { hash.hasher.update($0) }
+                if location.file !== draft.file { try draft.write(piece.number, replaces: true) { bytes } }
+                bytes.withUnsafeBytes { hash.hasher.update($0) }
+            }
+            progress(table.range(of: piece.number), isFromOrigin)
+            if .now - joined > Self.joinInterval, let provider = download.store as? any PartProvider {
+                joined = .now
+                await download.source.peers?.partTable.join([provider])
             }
         }
-        return (hash.hasher.finalize(), isAllFromOrigin)
+        return (hash.hasher.finalize(), fromOthers)
     }
 }
 

@@ -23,6 +23,8 @@ package final class LayerExchange: Sendable {
         /// Those of the layers that are pulled.
         package let missing: [Digest]
         package let isOfLayer: Bool
+        /// Whether the registry sends a whole layer for any piece, so that one node must fetch them all.
+        package var ignoresRanges: Bool = false
 
         package init(name: Digest, key: ManifestKey?, layers: [Descriptor], missing: [Digest], isOfLayer: Bool = false)
         {
@@ -102,6 +104,7 @@ package final class LayerExchange: Sendable {
         var found: LayerSpool? = use(.layers(unit.name, key: unit.key), for: unit.missing)
         if found == nil { found = try await make(unit, source) }
         guard let pull: LayerSpool = found else { return nil }
+        if source.isForMirror { return pull }
         // An earlier pull may have wanted other layers.
         do { try await work.run { try pull.reserve() } } catch {
             pull.end()
@@ -113,11 +116,13 @@ package final class LayerExchange: Sendable {
     private func make(_ unit: Unit, _ source: PieceSource) async throws -> LayerSpool? {
         let size: UInt64 = Self.sizes(unit).reduce(0, +)
         if pulls.withLock({ $0.values.reduce(size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
+        // The mirror's pieces go to its draft, which has its own reservation.
+        let needed: UInt64 = source.isForMirror ? min(size, LayerPieces.size) : size
         let (reservation, file): (SpaceBudget.Reservation, File) = try await work.run { [budget] in
-            (try budget.reserve(size, isRevocable: true), try File.scratch(in: budget.directory))
+            (try budget.reserve(needed, isRevocable: true), try File.scratch(in: budget.directory))
         }
         guard let pieces = LayerPieces(unit.layers, limit: Self.maxUnitBytes) else { return nil }
-        let parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer)
+        let parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer, hasOneTree: unit.ignoresRanges)
         defer { dropExpired() }
         return use(
             parts.id, for: unit.missing,

@@ -151,7 +151,7 @@ final class LayerSpool: PieceStore, PartProvider {
     /// Stops serving a piece that a peer found wrong. A layer that is still being pulled gets its own verdict.
     func handleComplaint(about number: Int, from peer: NodeName) {
         let piece: LayerPieces.Piece = pieces.all[number]
-        guard has(piece.layer), tables[piece.layer]?.move(piece.number, from: file, to: nil) == true else { return }
+        guard has(piece.layer), tables[piece.layer]?.move(piece.number, from: nil, to: nil) == true else { return }
         state.withLock { $0.residency.note(number, isHere: false) }
     }
 }

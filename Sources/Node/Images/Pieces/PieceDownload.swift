@@ -29,6 +29,10 @@ struct PieceSource: Sendable {
     var isForMirror: Bool = false
     /// Gets the size of each piece that was sent to a peer.
     var onSent: (@Sendable (UInt64) -> Void)?
+    /// Whether `OriginPace` decides how long peers are waited for.
+    var followsPace: Bool = false
+    /// Whether the origin sends the whole blob for any piece.
+    var ignoresRanges: Bool = false
 
     /// This source for the pieces that only peers or the indexer need.
     var forOthers: PieceSource {
@@ -89,6 +93,9 @@ struct PieceDownload: Sendable {
 
     private var digest: Digest { table.blob.digest }
 
+    /// Whether the origin is sending this node the whole blob. It then waits for no peer, and fetches for any.
+    var receivesWholeBlob: Bool { source.ignoresRanges && table.pace != .unknown }
+
     // MARK: - For this node
 
     /// The pieces in order, each in the form that `load` gives it. The caller closes it.
@@ -107,8 +114,8 @@ struct PieceDownload: Sendable {
     /// The piece's bytes. Unless the store has them, they are fetched again the next time.
     func bytes(of number: Int) async throws -> [UInt8] { try await piece(number).bytes }
 
-    /// The same, with the repository that sent them to this node.
-    func piece(_ number: Int) async throws -> (bytes: [UInt8], repository: String?) {
+    /// The same, with the place that they were read from.
+    func piece(_ number: Int) async throws -> (bytes: [UInt8], location: PieceTable.Location) {
         while true {
             let location: PieceTable.Location = try await self.place(of: number)
             guard location.offset != nil || table.move(number, from: location.file, to: nil) else { continue }
@@ -119,7 +126,7 @@ struct PieceDownload: Sendable {
                 table.move(number, from: location.file, to: nil)
                 continue
             }
-            return (bytes, location.repository)
+            return (bytes, location)
         }
     }
 
@@ -160,7 +167,8 @@ struct PieceDownload: Sendable {
         }
     }
 
-    private func place(of number: Int) async throws -> PieceTable.Location {
+    /// Fetches the piece if it is missing.
+    func place(of number: Int) async throws -> PieceTable.Location {
         while true {
             try Task.checkCancellation()
             if let location = table.request(number) { return location }
@@ -214,6 +222,7 @@ struct PieceDownload: Sendable {
     /// - Parameter relays: bounds the pieces that are fetched only for peers; nil if none may be.
     func answer(_ number: Int, mayFetch: Bool, wait: Duration, relays: SharedAllowance?) async -> PartAnswer {
         let end: ContinuousClock.Instant = .now + wait
+        let mayFetch: Bool = mayFetch || receivesWholeBlob
         var hasWaited: Bool = false
         if mayFetch { table.noteRelayed(number) }
         while true {
@@ -259,14 +268,26 @@ struct PieceDownload: Sendable {
         let sender: NodeName? = try await receive(attempt, into: buffer)
         let memory = PieceTable.Location(file: buffer, offset: nil)
         let hash: Digest? = attempt.isDisputed ? try await self.hash(number, at: memory) : nil
-        let kept: PieceTable.Location? = await store?.keep(
-            number, of: digest, from: buffer, isRequested: table.isRequested(number))
+        var kept: PieceTable.Location? = await keepInDraft(number, from: buffer)
+        if kept == nil {
+            kept = await store?.keep(number, of: digest, from: buffer, isRequested: table.isRequested(number))
+        }
         if kept != nil { table.recycle(buffer, of: number) }
         var location: PieceTable.Location = kept ?? memory
         if sender == nil { location.repository = source.origin.name }
         if table.finish(attempt, at: location, from: sender, hash: hash) {
             store?.note(number, of: digest, isHere: true)
         }
+    }
+
+    private func keepInDraft(_ number: Int, from buffer: File) async -> PieceTable.Location? {
+        guard store?.isLost == false, let draft = table.draft.withLock({ $0 }) else { return nil }
+        let range: Range<UInt64> = table.range(of: number)
+        // After a failure the mirror writes the piece itself, and reports the error.
+        let isWritten: Bool? = try? await source.work.run {
+            try draft.write(number, replaces: false) { try buffer.bytes(at: 0, count: range.count) }
+        }
+        return isWritten == true ? PieceTable.Location(file: draft.file, offset: range.lowerBound) : nil
     }
 
     /// Returns the peer that sent the piece, if one did.
@@ -288,11 +309,18 @@ struct PieceDownload: Sendable {
         return sender
     }
 
+    /// Nil if the origin is asked first.
+    func timeForPeers(usual: Duration) -> Duration? {
+        guard let store, !receivesWholeBlob else { return nil }
+        return (source.followsPace ? table.pace : .fast).timeForPeers(usual: usual, werePeersLate: !store.waitsForPeers)
+    }
+
     private func askPeers(
         _ attempt: PieceTable.Attempt, _ buffer: File, _ timeout: Duration, isLastResort: Bool
     ) async throws -> NodeName? {
         table.note(attempt.number, isAtOrigin: false)
-        if attempt.route == .peers, let store, !store.isLost, isLastResort || store.waitsForPeers,
+        if attempt.route == .peers, let store, !store.isLost,
+            let timeout = isLastResort ? timeout : timeForPeers(usual: timeout),
             let part = store.part(attempt.number, of: digest)
         {
             let start: ContinuousClock.Instant = .now

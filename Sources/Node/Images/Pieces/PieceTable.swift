@@ -37,8 +37,10 @@ final class PieceTable: Sendable {
         var evidence: [Int: (peer: NodeName, hash: Digest, differs: Bool)] = [:]
         /// This node has asked for the pieces below.
         var requested: Int = 0
-        /// Pieces that are being downloaded from the origin, and so wait for no peer.
-        var atOrigin: Set<Int> = []
+        /// Pieces that are being downloaded from the origin, and so wait for no peer, and since when.
+        var atOrigin: [Int: ContinuousClock.Instant] = [:]
+        /// That of the last whole piece from the origin.
+        var pace: OriginPace = .unknown
         /// Pieces whose buffers a peer may still be reading, so that they cannot be reused.
         var lent: Set<Int> = []
         var spareBuffers: [File] = []
@@ -53,6 +55,8 @@ final class PieceTable: Sendable {
 
     let blob: Descriptor
     let flights: SingleFlight<Int, Void> = SingleFlight()
+    /// Nil unless the mirror is downloading the blob through a spool.
+    let draft = Mutex<BlobDraft?>(nil)
     private let state: Mutex<State> = Mutex(State())
 
     init(_ blob: Descriptor) { self.blob = blob }
@@ -67,7 +71,8 @@ final class PieceTable: Sendable {
         state.withLock { state in state.held.filter { state.senders[$0.key] != nil } }
     }
     func isRequested(_ number: Int) -> Bool { state.withLock { number < $0.requested } }
-    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin.contains(number) } }
+    func isAtOrigin(_ number: Int) -> Bool { state.withLock { $0.atOrigin[number] != nil } }
+    var pace: OriginPace { state.withLock { $0.pace } }
 
     // MARK: - Priority
 
@@ -121,6 +126,14 @@ final class PieceTable: Sendable {
         state.withLock { ($0.requested, $0.spareBuffers, $0.held) = (0, [], $0.held.filter { $1.offset != nil }) }
     }
 
+    /// The draft's pieces stay, but no longer count as the origin's: the mirror downloads a blob again if that file is damaged.
+    func endDraft() {
+        guard let file = draft.withLock({ $0.take() })?.file else { return }
+        state.withLock { state in
+            for (number, location) in state.held where location.file === file { state.held[number]?.repository = nil }
+        }
+    }
+
     /// Drops all pieces, and returns where they were.
     func clear() -> [Location] {
         defer { for flight in flights.running.values { flight.cancel() } }
@@ -143,7 +156,7 @@ final class PieceTable: Sendable {
     }
 
     func note(_ number: Int, isAtOrigin: Bool) {
-        state.withLock { if isAtOrigin { $0.atOrigin.insert(number) } else { $0.atOrigin.remove(number) } }
+        state.withLock { $0.atOrigin[number] = isAtOrigin ? .now : nil }
     }
 
     /// False if the piece is not wanted any more.
@@ -153,6 +166,9 @@ final class PieceTable: Sendable {
                 return false
             }
             (state.held[number], state.senders[number]) = (location, sender)
+            if let start = state.atOrigin[number], range(of: number).count == LayerPieces.size {
+                state.pace = OriginPace(pieceTime: .now - start)
+            }
             if let sent = state.evidence[number]?.hash { state.evidence[number]?.differs = hash != sent }
             return true
         }

@@ -17,7 +17,7 @@ final class UnkeptPieces: PieceStore, PartProvider {
             pieces.layers.contains(where: { $0.digest == blob.digest && $0.size == blob.size })
         else { return nil }
         self.pieces = pieces
-        parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer)
+        parts = PartSet(unit.name, pieces, key: unit.key, isOfLayer: unit.isOfLayer, hasOneTree: unit.ignoresRanges)
     }
 
     var waitsForPeers: Bool { latePieces.withLock { $0 < LayerSpool.maxLatePieces } }
