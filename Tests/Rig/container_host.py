@@ -47,6 +47,8 @@ def has_ended(pid: int) -> bool:
 class Host:
     """containerd unpacks the images of the repositories `unpacked/*`. All other settings are the defaults."""
 
+    daemons: tuple[str, ...] = DAEMONS
+
     def __init__(self, directory: Path, registry: MemoryRegistry, engine: str | None = None, programs: str = rig.PROGRAMS) -> None:
         self.directory, self.registry, self.programs = directory, registry, programs
         self.state, self.sockets, self.config = directory / "state", directory / "run", directory / "config.yaml"
@@ -65,7 +67,8 @@ class Host:
                         "trustDomain": "test.local", "listen": address, "advertise": address}}
         self.config.write_text(json.dumps(self.settings))
         self.containerd = Containerd(directory / "containerd", registry)
-        self.containerd.derive(self.sockets / "snapshotter.sock", self.state)
+        if "chunksnap" in self.daemons:
+            self.containerd.derive(self.sockets / "snapshotter.sock", self.state)
 
     def __enter__(self) -> "Host":
         self.power_on()
@@ -106,7 +109,7 @@ class Host:
     def new_problems(self) -> list[str]:
         """The lines that the daemons have logged since the last call, other than information."""
         found = []
-        for daemon in DAEMONS:
+        for daemon in self.daemons:
             with (self.directory / f"{daemon}.log").open() as log:
                 log.seek(self.log_ends.get(daemon, 0))
                 found += [line.strip() for line in log.readlines() if not re.search('"level": ?"(info|notice)"', line)]
@@ -185,7 +188,7 @@ class Host:
             shutil.rmtree(self.sockets, ignore_errors=True)
 
     def power_on(self, with_agent: bool = True) -> None:
-        self.start(*(DAEMONS if with_agent else DAEMONS[:-1]))
+        self.start(*(self.daemons if with_agent else self.daemons[:-1]))
         self.containerd.start()
 
     def images(self) -> dict[str, Any]:

@@ -121,6 +121,49 @@ class Node(Host):
         rig.until(seconds, f"{self.name} has attestations of {image.reference}", lambda: self.has_attestations(image.layers))
 
 
+class MirrorNode(Node):
+    """As with the chart's `mirrorOnly`: containerd has overlayfs, and only the agent and its relay run."""
+
+    daemons = ("relay", "chunkd")
+
+    def __init__(self, fleet: "Fleet", name: str, programs: str) -> None:
+        super().__init__(fleet, name, programs)
+        self.content = self.containerd.directory / "root/io.containerd.content.v1.content/blobs/sha256"
+        for path in (self.content, self.directory / "blobs", self.sockets):
+            path.mkdir(parents=True, exist_ok=True)
+        rig.run(*self.prefix, "mount", "-o", "bind,ro", self.content, self.directory / "blobs")
+        rig.run("chown", "chunkd", self.state, self.sockets)
+        if fleet.discards_layers:
+            config = self.containerd.config
+            config.write_text(config.read_text().replace("discard_unpacked_layers = false", "discard_unpacked_layers = true"))
+
+    def configure(self) -> None:
+        for name in ("snapshotter", "gate", "hostsDir", "credentials", "indexer"):
+            self.settings.pop(name, None)
+        listen = self.settings["mirror"]["listen"]
+        self.settings["mirror"] = {"enabled": True, "only": True, "registries": "*", "listen": listen} | self.fleet.mirror_settings
+        self.settings["cluster"]["seeds"] = [node.address for node in self.fleet.nodes if node is not self]
+        self.config.write_text(json.dumps(self.settings))
+        for registry in self.fleet.registries:
+            path = self.containerd.directory / "hosts" / registry.host / "hosts.toml"
+            path.parent.mkdir(exist_ok=True)
+            server, others = self.fleet.hosts_file(registry).split("\n", 1)
+            path.write_text(f'{server}\n[host."http://{listen}"]\ncapabilities = ["pull"]\n{others}')
+
+    def start(self, *daemons: str) -> None:
+        socket = self.sockets / "mirror.sock"
+        commands = {"relay": self.command("chunkctl", "mirror", "relay", "--to", socket),
+                    "chunkd": ["env", f"MIRROR_SOCKET={socket}", f"CONTAINERD_BLOBS={self.directory}/blobs", *self.command("chunkd")]}
+        for daemon in daemons:
+            self.processes[daemon] = rig.Process([*commands[daemon], "--config", self.config], self.directory / f"{daemon}.log")
+        if "chunkd" in self.processes:
+            self.await_agent()
+
+    def await_agent(self) -> None:
+        Containerd.retry(lambda: self.request("/v1/stat"))
+        Containerd.retry(lambda: rig.run("curl", "-fsSm", "10", "--noproxy", "*", f"http://{self.settings['mirror']['listen']}/v2/"))
+
+
 class Fleet:
     def __init__(self, directory: Path, registries: Sequence[MemoryRegistry], indexer_programs: str = rig.PROGRAMS) -> None:
         self.directory, self.registries = directory, registries
@@ -129,6 +172,9 @@ class Fleet:
         self.numbers = itertools.count(1)
         # For the nodes that are added from now on.
         self.cluster_settings: dict[str, object] = {}
+        # The same for mirror-only nodes, and containerd's discard_unpacked_layers on them.
+        self.mirror_settings: dict[str, object] = {}
+        self.discards_layers = False
         # The nodes' own mirror of a registry, such as Spegel.
         self.mirrors: dict[MemoryRegistry, MemoryRegistry] = {}
 
@@ -159,8 +205,8 @@ class Fleet:
             path.write_text(self.hosts_file(registry) + ("" if registry in self.mirrors else "[host]\n"))
         return containerd
 
-    def add(self, programs: str = rig.PROGRAMS) -> Node:
-        node = Node(self, f"node-{next(self.numbers)}", programs)
+    def add(self, programs: str = rig.PROGRAMS, mirror_only: bool = False) -> Node:
+        node = (MirrorNode if mirror_only else Node)(self, f"node-{next(self.numbers)}", programs)
         self.nodes.append(node)
         node.__enter__()
         self.await_members()

@@ -328,3 +328,19 @@ class Comparison(Player):
         if not difference:
             raise Mismatch(kind, self.place, detail)
         self.tally[difference] += 1
+
+
+class MirrorComparison(Comparison):
+    """For a mirror-only node. Its layers are containerd's own, so no failure is excused by lazy loading."""
+
+    def restart(self, daemon, is_killed):
+        if daemon == "chunkd":
+            super().restart(daemon, is_killed)
+
+    def settle(self, step):
+        super().settle(step)
+        if step.verb in ("stop", "cancel"):
+            self.containerd.collect_garbage()
+
+    def allow(self, difference, kind, detail):
+        super().allow(difference if kind == "pull succeeds" else None, kind, detail)

@@ -12,7 +12,7 @@ from rig.fleet import Fleet
 
 from . import steps
 from .generator import generate
-from .players import Comparison, Mismatch, Reference
+from .players import Comparison, MirrorComparison, Mismatch, Reference
 from .registries import Registries
 from .shrinker import shrink, tidy
 
@@ -24,7 +24,8 @@ class OutOfTime(Exception):
 class Bench:
     """The two containerds. They serve one history after another, and the node is replaced after a mismatch."""
 
-    def __init__(self, fleet, registries, plain):
+    def __init__(self, fleet, registries, plain, mirror_only):
+        self.mirror_only = mirror_only
         self.fleet, self.registries, self.plain = fleet, registries, plain
         self.salts, self.tally = (f"run{number}" for number in itertools.count(1)), collections.Counter()
         plain.pod()
@@ -32,7 +33,7 @@ class Bench:
     def compare(self, history, patience, is_attempt=False):
         """The first mismatch, or None. The shrinker's attempts leave no logs and are not counted."""
         if not self.fleet.nodes:
-            self.fleet.add().containerd.pod()
+            self.fleet.add(mirror_only=self.mirror_only).containerd.pod()
         node, salt = self.fleet.nodes[0], next(self.salts)
         reference = Reference(self.plain, self.registries, salt)
         try:
@@ -40,7 +41,7 @@ class Bench:
         finally:
             reference.clean_up()
         node.new_problems()
-        comparison = Comparison(node, self.registries, salt, reference.record, patience)
+        comparison = (MirrorComparison if self.mirror_only else Comparison)(node, self.registries, salt, reference.record, patience)
         try:
             comparison.play(history)
             comparison.clean_up()
@@ -91,6 +92,7 @@ def failure(bench, label, history, options):
     print(f"FAILED: {label}: {mismatch}\n  {steps.text(history)}")
     history = bench.shortened(history, mismatch, options)
     command = f"  scripts/pytest Tests/System/histories --containerd {options.containerd} --replay='{steps.text(history)}'"
+    command += " --mirror-only" * options.mirror_only
     print(command)
     return f"{label}: {mismatch}\n{command}"
 
@@ -101,7 +103,7 @@ def bench(pytestconfig):
         fleet = Fleet(directory / "fleet", list(registries.by_name.values()))
         fleet.mirrors[registries.by_name["mirrored"]] = registries.mirror
         with fleet, fleet.without_chunkd() as plain:
-            started = Bench(fleet, registries, plain)
+            started = Bench(fleet, registries, plain, pytestconfig.option.mirror_only)
             yield started
             registries.holds.release_all()
     print("equal outcomes and allowed differences:", ", ".join(f"{name} {count}" for name, count in sorted(started.tally.items())))
