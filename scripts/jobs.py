@@ -105,6 +105,7 @@ TEST = [
     Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
+    Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
@@ -144,6 +145,8 @@ LONG = [
     Job("installer-1.7", 200, f"Tests/Packaging/check-installer {PROGRAMS} 1.7", ROOT),
     Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT),
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT) for version in ("1.7", "2.1")),
+    Job("histories-mirror-only", 400, f"{HISTORIES} 2.1 --mirror-only --seconds 300 --keep-going", ROOT),
+    Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),

@@ -164,6 +164,7 @@ package final class AgentRuntime: Sendable {
                 outages: publicManifests.map {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
                 },
+                containerdBlobs: pod.containerdBlobs,
                 downloader: puller.blobDownloader(exchange), limit: { [fetchQueue] in try await fetchQueue.pay($0) })
             : nil
         images = ImageService(

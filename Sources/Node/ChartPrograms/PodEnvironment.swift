@@ -91,6 +91,9 @@ package struct PodEnvironment: Sendable {
         return (list, blobs)
     }
 
+    /// The directory of containerd's blobs on a node without the installer's list, where the mirror serves them.
+    package var containerdBlobs: String? { containerdContent == nil ? self["CONTAINERD_BLOBS"] : nil }
+
     /// `ip:port` of the controller's Service.
     package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }
 

@@ -214,6 +214,7 @@ package struct LayerPuller: Sendable {
                 download.source.timeout = number == origins.count - 1 ? Self.timeout : .zero
                 do {
                     if try await fetchUnlessIndexed(layer, download, routes, progress) {
+                        if table.isFromPeers { plan.notePiecesFromPeers() }
                         await routes.onWritten(layer, download.source.origin, plan)
                     }
                     return
