@@ -93,6 +93,17 @@ def test_slow_layer(fleet, registry, count, mebibytes, rate):
 
 
 @pytest.mark.long
+def test_stalled_peer(fleet, registry):
+    stalled, other = mirrors(fleet, 2)
+    image = registry.push("app:1", [layer(10)])
+    with concurrent.futures.ThreadPoolExecutor() as pool, registry.holding_piece(image.layers[0], 4 * MEBIBYTE):
+        held = pool.submit(copies, registry, image, stalled)
+        registry.await_held_piece()
+        pool.submit(copies, registry, image, other).result(60)
+    held.result()
+
+
+@pytest.mark.long
 def test_registry_without_ranges(fleet, registry):
     *nodes, late = mirrors(fleet, 4)
     image = registry.push("no-ranges:1", [layer(40)])

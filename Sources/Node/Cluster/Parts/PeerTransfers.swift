@@ -58,24 +58,27 @@ package final class PeerTransfers: Sendable {
 
     /// Fetches a part to the start of a file, and verifies it unless it is a piece.
     /// - Parameter isBackground: whether no pod waits for the part. It is evaluated for each request.
+    /// - Parameter shorterTimeout: a limit below `timeout` that may change during the search.
     /// - Returns: the peer that sent it; nil if none did, and the file's contents are of no use.
     package func fetch(
         _ part: PeerPart, of repository: String, into file: File, within timeout: Duration, isLastResort: Bool,
-        isBackground: () -> Bool = { false }
+        isBackground: () -> Bool = { false }, shorterTimeout: @escaping @Sendable () -> Duration? = { nil }
     ) async throws(SystemError) -> NodeName? {
         try await search(
-            for: part, of: repository, in: isLastResort ? .last : .first, within: timeout, isLastResort: isLastResort
+            for: part, of: repository, in: isLastResort ? .last : .first, within: timeout, isLastResort: isLastResort,
+            shorterTimeout: shorterTimeout
         ) { try await attempt(part, $0, $1, into: file, within: $2, isBackground: isBackground()) }
     }
 
     /// Asks one peer after the other, until `attempt` returns nil instead of an outcome. Returns that peer.
     func search(
         for part: PeerPart, of repository: String, in round: PeerSearch.Round, within timeout: Duration,
-        isLastResort: Bool,
+        isLastResort: Bool, shorterTimeout: @escaping @Sendable () -> Duration? = { nil },
         _ attempt: (PeerSearch.Request, PeerEndpoint, _ limit: Duration) async throws -> PeerSearch.Outcome?
     ) async throws(SystemError) -> NodeName? {
         let time: Duration = part.timeLimit ?? timeout
-        let deadline: Duration = view.now + time
+        let start: Duration = view.now
+        func timeLeft() -> Duration { start + (shorterTimeout() ?? time) - view.now }
         var search = PeerSearch(
             part.kind, round, number: part.kind.isRelayed ? part.number : 0, of: part.count,
             in: part.id, bytes: Int(min(part.size, LayerPieces.size)), within: time, segment: part.tree)
@@ -89,9 +92,11 @@ package final class PeerTransfers: Sendable {
         }
         var last: NodeName?
         while let (asked, peer) = await view.next(in: &search, avoiding: avoided()) {
+            var limit: Duration = part.timeLimit == nil ? asked.timeout : max(asked.timeout, timeLeft())
+            if shorterTimeout() != nil { limit = min(limit, timeLeft()) }
+            guard limit > .zero else { break }
             last = peer.name
             do {
-                let limit: Duration = part.timeLimit == nil ? asked.timeout : max(asked.timeout, deadline - view.now)
                 guard let outcome = try await attempt(asked, peer, limit) else {
                     skipped.withLock { $0.noteSuccess(of: peer.name, in: repository) }
                     return peer.name
@@ -111,7 +116,7 @@ package final class PeerTransfers: Sendable {
                 note((error as? PeerError)?.code == .timeout ? .timedOut : .failed, of: peer.name)
             }
         }
-        if let last, view.now >= deadline { note(.stalled, of: last) }
+        if let last, timeLeft() <= .zero { note(.stalled, of: last) }
         return nil
     }
 

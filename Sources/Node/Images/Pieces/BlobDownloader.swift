@@ -137,7 +137,7 @@ package struct BlobDownloader: Sendable {
         var joined: ContinuousClock.Instant = .now
         while let piece = try await pieces.next(window: width) {
             window.note(piece.elapsed, wasAwaited: piece.wasAwaited)
-            width = piece.elapsed > Self.slowPiece || table.pace == .slow ? 1 : window.pieces
+            width = piece.elapsed > Self.slowPiece || table.pace.isSlow ? 1 : window.pieces
             let (bytes, location) = try await download.piece(piece.number)
             let isFromOrigin: Bool = location.repository == download.source.origin.name
             if !isFromOrigin { fromOthers += UInt64(bytes.count) }

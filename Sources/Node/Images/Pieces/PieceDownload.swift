@@ -94,7 +94,7 @@ struct PieceDownload: Sendable {
     private var digest: Digest { table.blob.digest }
 
     /// Whether the origin is sending this node the whole blob. It then waits for no peer, and fetches for any.
-    var receivesWholeBlob: Bool { source.ignoresRanges && table.pace != .unknown }
+    var receivesWholeBlob: Bool { source.ignoresRanges && table.pace.hasPiece }
 
     // MARK: - For this node
 
@@ -309,26 +309,37 @@ struct PieceDownload: Sendable {
         return sender
     }
 
-    /// Nil if the origin is asked first.
-    func timeForPeers(usual: Duration) -> Duration? {
-        guard let store, !receivesWholeBlob else { return nil }
-        return (source.followsPace ? table.pace : .fast).timeForPeers(usual: usual, werePeersLate: !store.waitsForPeers)
+    /// Finds out whether a slow origin explains a peer's delay, unless it is cancelled before that matters.
+    private func probeOrigin() async {
+        guard table.blob.size > OriginPace.probeBytes, (try? await Task.sleep(for: OriginPace.probeDelay)) != nil,
+            table.beginProbe()
+        else { return }
+        // Other pieces need the result, even if this one arrives meanwhile.
+        Task {
+            let time: Duration? = await source.fetcher.time(
+                toRead: OriginPace.probeBytes, of: digest, in: source.origin, atMost: OriginPace.probeTimeout)
+            if let time { table.noteProbe(took: time) }
+        }
     }
 
     private func askPeers(
         _ attempt: PieceTable.Attempt, _ buffer: File, _ timeout: Duration, isLastResort: Bool
     ) async throws -> NodeName? {
         table.note(attempt.number, isAtOrigin: false)
-        if attempt.route == .peers, let store, !store.isLost,
-            let timeout = isLastResort ? timeout : timeForPeers(usual: timeout),
+        if attempt.route == .peers, let store, !store.isLost, isLastResort || store.waitsForPeers && !receivesWholeBlob,
             let part = store.part(attempt.number, of: digest)
         {
             let start: ContinuousClock.Instant = .now
+            let followsPace: Bool = source.followsPace && !isLastResort
+            let probe: Task<Void, Never>? = followsPace ? Task { await probeOrigin() } : nil
+            defer { probe?.cancel() }
+            let pacedTime: @Sendable () -> Duration? = { followsPace ? table.pace.timeForPeers(usual: timeout) : nil }
             let peer: NodeName? = try await source.peers?.transfers.fetch(
-                part, of: source.origin.name, into: buffer, within: timeout, isLastResort: isLastResort,
-                isBackground: { table.isBackground(attempt.number, for: source) })
+                part, of: source.origin.name, into: buffer, within: followsPace ? OriginPace.longestWait : timeout,
+                isLastResort: isLastResort, isBackground: { table.isBackground(attempt.number, for: source) },
+                shorterTimeout: pacedTime)
             if let peer { return peer }
-            if .now - start >= timeout { store.noteLatePiece() }
+            if .now - start >= pacedTime() ?? timeout { store.noteLatePiece() }
         }
         table.note(attempt.number, isAtOrigin: !isLastResort)
         return nil

@@ -39,8 +39,7 @@ final class PieceTable: Sendable {
         var requested: Int = 0
         /// Pieces that are being downloaded from the origin, and so wait for no peer, and since when.
         var atOrigin: [Int: ContinuousClock.Instant] = [:]
-        /// That of the last whole piece from the origin.
-        var pace: OriginPace = .unknown
+        var pace = OriginPace()
         /// Pieces whose buffers a peer may still be reading, so that they cannot be reused.
         var lent: Set<Int> = []
         var spareBuffers: [File] = []
@@ -159,6 +158,9 @@ final class PieceTable: Sendable {
         state.withLock { $0.atOrigin[number] = isAtOrigin ? .now : nil }
     }
 
+    func beginProbe() -> Bool { state.withLock { $0.pace.beginProbe() } }
+    func noteProbe(took time: Duration) { state.withLock { $0.pace.noteProbe(took: time) } }
+
     /// False if the piece is not wanted any more.
     func finish(_ attempt: Attempt, at location: Location, from sender: NodeName?, hash: Digest?) -> Bool {
         state.withLock { [number = attempt.number] state in
@@ -167,7 +169,7 @@ final class PieceTable: Sendable {
             }
             (state.held[number], state.senders[number]) = (location, sender)
             if let start = state.atOrigin[number], range(of: number).count == LayerPieces.size {
-                state.pace = OriginPace(pieceTime: .now - start)
+                state.pace.notePiece(took: .now - start)
             }
             if let sent = state.evidence[number]?.hash { state.evidence[number]?.differs = hash != sent }
             return true

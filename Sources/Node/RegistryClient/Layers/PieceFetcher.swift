@@ -119,6 +119,21 @@ package struct PieceFetcher: Sendable {
         return buffer.bytes
     }
 
+    /// The time in which the registry sends the start of a blob, up to about `limit`. Nil if the request fails sooner.
+    package func time(toRead bytes: UInt64, of blob: Digest, in repository: Reference, atMost limit: Duration) async
+        -> Duration?
+    {
+        let start: ContinuousClock.Instant = .now
+        // Without the blob's size, a registry that ignores ranges causes no temporary copy.
+        let result: RangeResult? = try? await withTimeout(limit) {
+            try await meter?.admit(bytes, repository.registry)
+            return try await registry.blobRange(blob, of: repository, range: 0..<bytes) { _ in .continue }
+        }
+        let elapsed: Duration = .now - start
+        if result != nil { meter?.record(bytes, repository.registry, elapsed) }
+        return result != nil || elapsed >= limit ? elapsed : nil
+    }
+
     private func ask(
         _ peers: LayerPeers?, for size: UInt64, within timeout: Duration, isLastResort: Bool
     ) async throws -> NodeName? {
