@@ -206,6 +206,21 @@ import Testing
         }
     }
 
+    @Test func aLayerWithATornSampleIsNotShared() async throws {
+        let image = try await push()
+        try await PullTests().with(1, registry) { rigs in
+            let directory: String = rigs[0].directory + "/mirror"
+            let first = try await MirrorRig(registry.host, directory: directory, on: rigs[0])
+            try await first.pull(image)
+            try await first.stop()
+            try File(path: first.path(image.digests[1]), flags: O_WRONLY)
+                .writeAll([UInt8](repeating: 0, count: 4096), at: UInt64(base.count - 4096))
+            let second = try await MirrorRig(registry.host, directory: directory, on: rigs[0])
+            #expect(!second.endpoint.service.dependencies.cache.has(image.digests[1]))
+            try await second.stop()
+        }
+    }
+
     @Test func aDraftReservesOnlyItsRemainderAndStopsAtMinFree() throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-mirror")
         defer { withExtendedLifetime(directory) {} }

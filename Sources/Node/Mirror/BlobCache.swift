@@ -8,8 +8,8 @@ import Synchronization
 /// Whole blobs on disk by digest: docs/internals/formats/mirror.md, "On disk". Thread-safe. All calls except the counts block on
 /// the disk, so run them on separate threads.
 ///
-/// A file gets its name only after its bytes were hashed and synced. A file from an earlier process is hashed before it
-/// is first served. So a torn file is never served, whatever the disk did.
+/// A file gets its name only after its bytes were hashed. It is never synced, since a pull would wait for that. `open`
+/// hashes a file from an earlier process first, so it never returns one that a power cut has torn.
 ///
 /// With a `ContainerdStore`, a blob stays here without a file of its own for as long as containerd keeps it.
 package final class BlobCache: Sendable {
@@ -360,7 +360,6 @@ package final class BlobCache: Sendable {
             if contentStore != nil, let origin { state.withLock { $0.expected[digest] = (draft.size, origin, .now) } }
             return Lease(file: draft.file, size: draft.size) {}
         }
-        try draft.file.dataSync()
         if let origin { try writeOrigin(origin, of: digest, size: draft.size) }
         try Directory.rename(temporary, to: path(digest))
         let stamp = try? FileStamp(draft.file)

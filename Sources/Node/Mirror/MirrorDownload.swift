@@ -27,12 +27,9 @@ final class MirrorDownload: Hashable, Sendable {
 
     private struct State {
         var file: File?
-        var written: UInt64 = 0
         var readable: UInt64 = 0
         var isOver: Bool = false
     }
-
-    private static let syncBytes: UInt64 = 16 << 20
 
     let blob: Descriptor
     /// The `HOST[:PORT]/REPOSITORY` that it is downloaded for.
@@ -49,20 +46,11 @@ final class MirrorDownload: Hashable, Sendable {
     func noteWritten(_ range: Range<UInt64>, to file: File, isFromOrigin: Bool) {
         state.withLock { state in
             state.file = file
-            state.written = range.upperBound
-            if isFromOrigin, state.readable == range.lowerBound { state.readable = min(state.written, blob.size - 1) }
+            if isFromOrigin, state.readable == range.lowerBound {
+                state.readable = min(range.upperBound, blob.size - 1)
+            }
         }
         progress.wake()
-    }
-
-    /// Syncs the bytes as they arrive, so that the last byte does not wait for all of them to reach the disk. Returns when
-    /// it is cancelled.
-    func syncAlong(_ file: File, on disk: WorkQueue) async throws {
-        var due: UInt64 = Self.syncBytes
-        while await progress.wait(until: { state.withLock { $0.written >= due } }), !Task.isCancelled {
-            due = state.withLock { $0.written } + Self.syncBytes
-            try await disk.run { try file.dataSync() }
-        }
     }
 
     func end() {

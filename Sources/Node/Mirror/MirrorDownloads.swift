@@ -182,8 +182,6 @@ extension MirrorService {
             }
         }
         let file: File = draft.file
-        let syncs = Task { try await download.syncAlong(file, on: disk) }
-        defer { syncs.cancel() }
         var fetcher = PieceFetcher(access.client, meter: dependencies.meter)
         // A config must not wait behind the pieces of other images.
         if blob.size <= LayerPieces.size { fetcher.priority = .onDemand }
@@ -195,9 +193,6 @@ extension MirrorService {
             progress: { download.noteWritten($0, to: file, isFromOrigin: $1) })
         dependencies.mirrorMetrics.bytes["registry"].increment(by: unasked)
         dependencies.metrics.downloadedBytes["registry"].increment(by: unasked)
-        syncs.cancel()
-        // The kernel reports a failed write only once.
-        try await syncs.value
         let lease: BlobCache.Lease = try await disk.run { try cache.commit(draft, blob.digest, from: reference.name) }
         dependencies.metrics.plainPullBytes.increment(by: blob.size)
         dependencies.mirrorMetrics.cacheBytes.set(cache.bytes)

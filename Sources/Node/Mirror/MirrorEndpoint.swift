@@ -16,7 +16,7 @@ import Telemetry
 /// The mirror with all its parts. It has its own transfers, disk threads and event loops, so that a reader of a mounted
 /// image never waits for it.
 package final class MirrorEndpoint: Sendable {
-    /// Number of threads that read, hash and sync blobs. There are several, so that a large blob does not hold up the
+    /// Number of threads that read, write and hash blobs. There are several, so that a large blob does not hold up the
     /// others.
     private static let diskThreads: Int = max(3, Processors.usable)
     /// Limit of requests per operation. It is low, since containerd goes on at the registry by itself.

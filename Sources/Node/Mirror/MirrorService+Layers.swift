@@ -131,9 +131,13 @@ extension MirrorService: LocalBlobs {
     /// because of the policy, or because the layer came from another registry. It blocks.
     private func sample(of blob: Descriptor, for repository: Reference) -> [UInt8]? {
         guard let origin = dependencies.cache.origin(of: blob.digest, at: repository.registry),
-            [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers)
+            [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers),
+            let sample = cachedBytes(LayerKey.sampleRange(ofSize: blob.size), of: blob)
         else { return nil }
-        return cachedBytes(LayerKey.sampleRange(ofSize: blob.size), of: blob)
+        // Pages that a power cut has lost read as zeros, and anyone could guess such a sample.
+        let mayBeTorn: Bool = sample.count(where: { $0 == 0 }) >= sample.count / 2
+        if mayBeTorn, dependencies.cache.open(blob.digest, size: blob.size, trust: Self.diskTrust) == nil { return nil }
+        return sample
     }
 
     private func cachedBytes(_ range: Range<UInt64>, of blob: Descriptor) -> [UInt8]? {

@@ -22,7 +22,7 @@ final class MirrorService: HTTPResponder {
         let accesses: MirrorAccesses
         let cache: BlobCache
         let records: ImageRecords
-        /// For reading, hashing and syncing blobs.
+        /// For reading, writing and hashing blobs.
         let disk: WorkQueue
         let cluster: ClusterNode?
         let sharing: SharingPolicy
