@@ -25,7 +25,8 @@ extension Membership {
         propose(
             NodeRecord(
                 name: own.name, boot: own.boot, incarnation: max(floor, own.incarnation) + 1, address: own.address,
-                zone: own.zone, version: own.version, commit: own.commit, hasLeft: own.hasLeft))
+                zone: own.zone, version: own.version, commit: own.commit, retainBytes: own.retainBytes,
+                hasLeft: own.hasLeft))
     }
 
     /// Asks for a signature. Nil means that the record would exceed a limit. Then the old record stays.
@@ -86,7 +87,7 @@ extension Membership {
         propose(
             NodeRecord(
                 name: own.name, boot: own.boot, incarnation: floor + 1, address: address, zone: zone,
-                version: version, commit: own.commit))
+                version: version, commit: own.commit, retainBytes: own.retainBytes))
     }
 
     /// Signs the same record with a higher incarnation, so that a node which only knows the new certificate can verify
@@ -106,6 +107,6 @@ extension Membership {
         propose(
             NodeRecord(
                 name: own.name, boot: own.boot, incarnation: floor + 1, address: own.address, zone: own.zone,
-                version: own.version, commit: own.commit, hasLeft: true))
+                version: own.version, commit: own.commit, retainBytes: own.retainBytes, hasLeft: true))
     }
 }

@@ -22,6 +22,8 @@ package final class NodeRecord: Sendable {
     package let version: String
     /// The commit that the program was built from. Empty if unknown, as in releases before 0.2.0.
     package let commit: String
+    /// The node's `cluster.retain` budget. Zero if it is no holder, as in releases without retention.
+    package let retainBytes: UInt64
     /// Whether the owner has left the cluster.
     package let hasLeft: Bool
     /// Signature and certificate, opaque here. The shell verifies them before it hands the record in.
@@ -34,7 +36,7 @@ package final class NodeRecord: Sendable {
     /// `MembershipLimits.maxIncarnation`.
     package init?(
         name: NodeName, boot: UInt64, incarnation: UInt64, address: String, zone: String = "", version: String = "",
-        commit: String = "", hasLeft: Bool = false, proof: [UInt8] = []
+        commit: String = "", retainBytes: UInt64 = 0, hasLeft: Bool = false, proof: [UInt8] = []
     ) {
         guard boot <= incarnation, incarnation < MembershipLimits.maxIncarnation,
             address.utf8.count <= MembershipLimits.maxAddressBytes,
@@ -50,6 +52,7 @@ package final class NodeRecord: Sendable {
         self.zone = zone
         self.version = version
         self.commit = commit
+        self.retainBytes = retainBytes
         self.hasLeft = hasLeft
         self.proof = proof
         nameHash = StableHash.name(name)
@@ -59,7 +62,7 @@ package final class NodeRecord: Sendable {
     package func signed(proof: [UInt8]) -> NodeRecord? {
         NodeRecord(
             name: name, boot: boot, incarnation: incarnation, address: address, zone: zone, version: version,
-            commit: commit, hasLeft: hasLeft, proof: proof)
+            commit: commit, retainBytes: retainBytes, hasLeft: hasLeft, proof: proof)
     }
 }
 
@@ -68,7 +71,7 @@ extension NodeRecord: Equatable, CustomStringConvertible {
         a === b
             || (a.name == b.name && a.boot == b.boot && a.incarnation == b.incarnation && a.address == b.address
                 && a.zone == b.zone && a.version == b.version && a.commit == b.commit && a.hasLeft == b.hasLeft
-                && a.proof == b.proof)
+                && a.retainBytes == b.retainBytes && a.proof == b.proof)
     }
 
     package var description: String { "\(name)@\(incarnation)" }

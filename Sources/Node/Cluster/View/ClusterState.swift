@@ -31,7 +31,7 @@ struct ClusterState {
         guard
             let record = NodeRecord(
                 name: name, boot: old.boot, incarnation: old.incarnation, address: old.address, zone: old.zone,
-                version: old.version, commit: old.commit)
+                version: old.version, commit: old.commit, retainBytes: old.retainBytes)
         else { preconditionFailure("a valid record has become invalid") }
         let content: [(blob: WireID, record: ContentRecord)] = index.records(of: old.name)
         membership = Membership(configuration: membership.configuration, own: record, seed: seed, now: now)

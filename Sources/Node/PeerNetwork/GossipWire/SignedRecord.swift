@@ -27,6 +27,7 @@ package struct SignedRecord: Equatable, Sendable {
             $0.version = record.version
             $0.left = record.hasLeft
             $0.commit = record.commit
+            $0.budget = record.retainBytes
         }
         return bytes(wire)
     }
@@ -65,7 +66,7 @@ package struct SignedRecord: Equatable, Sendable {
         guard let wire = try? WireRecord(serializedBytes: body), let name = NodeName(wire.name) else { return nil }
         return NodeRecord(
             name: name, boot: wire.boot, incarnation: wire.incarnation, address: wire.address, zone: wire.zone,
-            version: wire.version, commit: wire.commit, hasLeft: wire.left, proof: bytes)
+            version: wire.version, commit: wire.commit, retainBytes: wire.budget, hasLeft: wire.left, proof: bytes)
     }
 
     private static func bytes(_ message: some SwiftProtobuf.Message) -> [UInt8] {
