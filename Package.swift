@@ -23,7 +23,9 @@ let strippable: [SwiftSetting] = [
 ]
 
 /// Modules whose loops over bytes make most of the work of tests. They are optimised in debug builds too.
-let busy: Set = ["TestSupport", "ChunkCore", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate"]
+let busy: Set = [
+    "TestSupport", "ChunkCore", "Gossip", "ClusterSimulator", "ImageFormat", "ImageBuild", "Deflate", "RetentionPlan",
+]
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
@@ -150,6 +152,7 @@ let package = Package(
         ours("OCISpec", ["ChunkCore"]),
         ours("ImageFormat", ["ChunkCore"]),
         ours("Gossip", ["ChunkCore"]),
+        ours("RetentionPlan", ["ChunkCore", "Gossip"]),
         ours("NodePlan", ["ChunkCore"]),
         ours("FetchScheduling", ["ChunkCore", "Gossip", deque, heap]),
 
@@ -228,7 +231,7 @@ let package = Package(
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
                 "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
-                "OCISpec", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging,
+                "Gossip", "OCISpec", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Mirror",
@@ -294,7 +297,10 @@ let package = Package(
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",
-            ["ChunkCore", "FetchScheduling", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", heap]),
+            [
+                "ChunkCore", "FetchScheduling", "Gossip", "HTTPServing", "HTTPTransfer", "PeerNetwork", "RetentionPlan",
+                heap,
+            ]),
 
         // Executables: a few lines each.
         // Programs that a pod puts onto its node need nothing of the host: no loader, no library, so one file serves any
@@ -343,7 +349,10 @@ let package = Package(
             ]),
         tests("ChunkCoreTests", ["ChunkCore", "TestSupport"]),
         tests("FetchSchedulingTests", ["ChunkCore", "FetchScheduling", "Gossip"]),
-        tests("ClusterSimulatorTests", ["ChunkCore", "ClusterSimulator", "FetchScheduling", "Gossip", "TestSupport"]),
+        tests(
+            "ClusterSimulatorTests",
+            ["ChunkCore", "ClusterSimulator", "FetchScheduling", "Gossip", "RetentionPlan", "TestSupport"]),
+        tests("RetentionPlanTests", ["ChunkCore", "RetentionPlan"]),
         tests(
             "ClusterTests",
             [
@@ -377,7 +386,7 @@ let package = Package(
             name: "FuzzTests",
             dependencies: [
                 "AgentTelemetry", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "Containerd", "ControlTool",
-                "Deflate", "Fetching",
+                "Deflate", "Fetching", "RetentionPlan",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",

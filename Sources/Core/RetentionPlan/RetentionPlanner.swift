@@ -1,0 +1,153 @@
+import ChunkCore
+
+/// Decides what one holder downloads and deletes (docs/internals/formats/placement.md).
+///
+/// A value without clock or I/O; `now` is any monotonic clock. A plan is derived from the holdings alone, so an action
+/// that failed or was skipped is simply part of the next plan.
+package struct RetentionPlanner: Sendable {
+    /// What this holder tells other nodes, as of the last plan.
+    package private(set) var inventory: Inventory?
+
+    private let name: NodeName
+    private let zone: String
+    private var gossipedBudget: UInt64?
+    private var roster: HolderRoster
+    /// The layers from before a restart. They stay as they are while the view may lack holders.
+    private var restored: Set<WireID>
+    /// When each surplus layer was first published as such.
+    private var surplusSince: [WireID: Duration] = [:]
+    private var repairs: TokenBucket
+
+    /// `restored` names the layers that were found on disk.
+    package init(
+        name: NodeName, zone: String, restored: [WireID], limits: RetentionLimits = RetentionLimits(), now: Duration
+    ) {
+        self.name = name
+        self.zone = zone
+        self.restored = Set(restored)
+        roster = HolderRoster(limits: limits, now: now)
+        let rate = Double(limits.repairBytesPerSecond)
+        repairs = TokenBucket(rate: rate, burst: rate, now: now)
+    }
+
+    /// Sets the holders that gossip reports as alive or suspect, including this one.
+    package mutating func setMembers(_ live: [RetentionHolder], now: Duration) {
+        gossipedBudget = live.first { $0.name == name }?.budget ?? gossipedBudget
+        roster.setMembers(live.filter { $0.name != name }, now: now)
+    }
+
+    /// Takes a member's inventory. `requestedAt` must not be later than the request, or copies may be lost.
+    package mutating func receive(_ inventory: Inventory, from holder: NodeName, requestedAt: Duration) {
+        roster.receive(inventory, from: holder, requestedAt: requestedAt)
+    }
+
+    /// Whether another holder has segments of a layer. This holder then keeps listing it.
+    package func isHeldElsewhere(_ id: WireID) -> Bool { roster.isHeld(id) }
+
+    /// Charges a repair, and returns how long to wait before it.
+    package mutating func repairDelay(bytes: Int, now: Duration) -> Duration {
+        repairs.fill(now: now)
+        defer { repairs.take(bytes) }
+        return repairs.mayTake ? .zero : repairs.readyAt - now
+    }
+
+    /// Compares the holdings with the placement. `budget` is the number of bytes that segments may take now. `images`
+    /// names layers that can only be deleted together.
+    package mutating func plan(
+        holdings: [Holding], images: [[WireID]] = [], budget: UInt64, isDraining: Bool = false, now: Duration
+    ) -> RetentionActions {
+        roster.advance(to: now)
+        let listed = Inventory(budget: budget, isDraining: isDraining, holdings: holdings)
+        let holder = RetentionHolder(name: name, zone: zone, budget: gossipedBudget ?? budget)
+        let view = HolderView(own: holder, inventory: listed, peers: roster.peers, now: now)
+        let placement = Placement(sites: view.sites, candidates: view.candidates)
+        if !restored.isEmpty, !roster.isStarting(now: now) || explainsRestored(placement, view) { restored = [] }
+        // A process that has just started does not know what the holders that it has not heard yet have.
+        let isInformed = view.isComplete || !roster.isStarting(now: now)
+
+        var actions = RetentionActions(isHandedOver: isDraining && isInformed)
+        actions.surplus = confirmSurplus(placement, view, images: images, now: now)
+        actions.evict = holdings.filter { !$0.held.isEmpty && listed[$0.layer.id]?.isRefused != false }.map(\.layer.id)
+        var next = listed.holdings.filter(\.isRefused).map { Holding(layer: $0.layer, isRefused: true) }
+        var used: UInt64 = 0
+        for (index, candidate) in placement.candidates.enumerated() {
+            let id = candidate.layer.id
+            guard var holding = listed[id], !holding.isRefused else { continue }
+            let verdict = placement.verdicts[index]
+            let mayChange = isInformed && !restored.contains(id)
+            let isRejected = mayChange && (verdict == .tooLarge || verdict == .budgetFull)
+            if isRejected || used + holding.heldBytes > budget {
+                if !holding.held.isEmpty { actions.evict.append(id) }
+                holding.held = SegmentSet()
+            } else if verdict.copies > 0 {
+                if mayChange { actions.downloads += Self.downloads(of: index, placement, view) }
+                if isDraining, !Self.isHandedOver(index, placement, view) { actions.isHandedOver = false }
+            }
+            holding.verdict = verdict
+            holding.isSurplus = surplusSince[id] != nil
+            used += holding.heldBytes
+            next.append(holding)
+        }
+        actions.downloads = actions.downloads.sorted { $0.sources.count < $1.sources.count }.filter { download in
+            guard used + download.bytes <= budget else { return false }
+            used += download.bytes
+            return true
+        }
+        assert(used <= budget, "the plan exceeds the budget")
+        inventory = Inventory(budget: budget, isDraining: isDraining, holdings: next)
+        return actions
+    }
+
+    /// Whether no holder from before the restart is missing from the view, as its copies would be.
+    private func explainsRestored(_ placement: Placement, _ view: HolderView) -> Bool {
+        let layers = placement.candidates.filter { restored.contains($0.layer.id) }
+        guard view.isComplete, layers.contains(where: { !$0.held[view.own].isEmpty }) else { return false }
+        if view.holders.count == 1 { return layers.allSatisfy { $0.lacking(1).isEmpty } }
+        return layers.allSatisfy { $0.lacking(2) == $0.lacking(1) }
+    }
+
+    private static func downloads(of index: Int, _ placement: Placement, _ view: HolderView) -> [RetentionActions
+        .Download]
+    {
+        let candidate = placement.candidates[index]
+        return placement.shares[index][view.own].subtracting(candidate.held[view.own]).segments.map {
+            RetentionActions.Download(
+                layer: candidate.layer.id, segment: $0, bytes: candidate.layer.segmentBytes,
+                sources: view.sources(of: $0, in: candidate))
+        }
+    }
+
+    /// Whether every segment of this holder is served by another, and none is still to be downloaded.
+    private static func isHandedOver(_ index: Int, _ placement: Placement, _ view: HolderView) -> Bool {
+        let candidate = placement.candidates[index]
+        let pending = zip(placement.shares[index], candidate.held).map { $0.subtracting($1) }
+        let held = candidate.held[view.own]
+        return view.isCovered(candidate, copies: 1) && held.lacking(1, in: pending) == held
+    }
+
+    /// Publishes redundant layers as surplus, and returns those that newer inventories have confirmed since.
+    ///
+    /// Of holders that would rely on each other, the later to publish sees the intention of the earlier. It relies on
+    /// such a holder only if that one's name is lower, so there is no cycle.
+    private mutating func confirmSurplus(
+        _ placement: Placement, _ view: HolderView, images: [[WireID]], now: Duration
+    ) -> Set<WireID> {
+        let held = placement.candidates.filter { !$0.held[view.own].isEmpty }
+        var needed = Set(held.filter { !view.isCovered($0, copies: 2) }.map(\.layer.id))
+        needed.formUnion(images.filter { $0.contains(where: needed.contains) }.joined())
+        let published = surplusSince
+        surplusSince = [:]
+        var confirmed: Set<WireID> = []
+        for candidate in held where !needed.contains(candidate.layer.id) {
+            let id = candidate.layer.id
+            let since = published[id] ?? now
+            surplusSince[id] = since
+            let isConfirmed = view.isCovered(candidate, copies: 2) { other in
+                let peer = view.holders[other]
+                return peer.heardAt > since && (other < view.own || peer.inventory?[id]?.isSurplus == false)
+            }
+            if isConfirmed { confirmed.insert(id) }
+        }
+        return confirmed
+    }
+}
