@@ -59,7 +59,7 @@ struct HolderRoster: Sendable {
         for member in members {
             // A new holder that appears while another is away is its replacement. Waiting for the old one would let a
             // pool's upgrade remove the second copy before the first is restored.
-            if table[member.name] == nil, !isStarting(now: now),
+            if table[member.name] == nil,
                 let replaced = peers.filter({ !$0.isMember }).min(by: { $0.heardAt < $1.heardAt })
             {
                 table[replaced.holder.name] = nil

@@ -41,7 +41,9 @@ struct HolderView {
                 let position = positions[layer.id] ?? candidates.count
                 if position == candidates.count {
                     positions[layer.id] = position
-                    candidates.append(Candidate(layer: layer, eligible: open, held: holders.map { _ in SegmentSet() }))
+                    candidates.append(
+                        Candidate(
+                            layer: layer, eligible: open, held: Array(repeating: SegmentSet(), count: holders.count)))
                 }
                 let known = candidates[position].layer
                 guard layer.isCutLike(known) else {
@@ -68,7 +70,12 @@ struct HolderView {
 
     /// Whether each of this holder's segments has so many copies on other holders that are present and stay.
     func isCovered(_ candidate: Candidate, copies: Int, by isCounted: (Int) -> Bool = { _ in true }) -> Bool {
-        let others = candidate.eligible.filter { $0 != own && holders[$0].isPresent && isCounted($0) }
-        return candidate.held[own].lacking(copies, in: others.lazy.map { candidate.held[$0] }).isEmpty
+        let held = candidate.held[own]
+        let others = candidate.eligible.lazy.filter {
+            $0 != own && candidate.held[$0].bits & held.bits != 0 && holders[$0].isPresent
+        }
+        // `isCounted` is expensive, and rarely matters.
+        return held.lacking(copies, in: others.map { candidate.held[$0] }).isEmpty
+            && held.lacking(copies, in: Array(others).filter(isCounted).map { candidate.held[$0] }).isEmpty
     }
 }

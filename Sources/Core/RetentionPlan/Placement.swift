@@ -24,6 +24,7 @@ struct Placement {
     private let sites: [Site]
     private let hashes: [UInt64]
     private let weights: [Double]
+    private let zones: [Int]
     /// The bytes of each site's shares of retained layers.
     private var loads: [UInt64] = []
 
@@ -34,6 +35,9 @@ struct Placement {
         verdicts = Admission.verdicts(for: self.candidates, capacities: sites.map(\.capacity))
         hashes = sites.map { Rendezvous.hash(of: $0.holder.name) }
         weights = sites.map { Double(max($0.holder.budget, 1)) }
+        // A holder without a zone is a zone of its own.
+        let names = sites.map(\.holder.zone)
+        zones = names.indices.map { names[$0].isEmpty ? $0 : names.firstIndex(of: names[$0]) ?? $0 }
         let admitted = verdicts
         placeAll()
         // Holders must agree whether or not they have seen the evictions happen.
@@ -49,12 +53,11 @@ struct Placement {
         for index in candidates.indices where verdicts[index].copies > 0 {
             let candidate = candidates[index]
             guard !candidate.lacking(verdicts[index].copies).isEmpty, !placeEvicting(index) else { continue }
-            // One copy is worth keeping, and a holder that is away may bring room. A fragment is not.
-            if candidate.layer.allSegments.lacking(1, in: candidate.held).isEmpty
-                || candidate.eligible.contains(where: { !sites[$0].isOpen })
-            {
-                _ = place(index, copies: 1)
+            // A holder that is away may bring room. One copy is worth keeping, but a fragment is not.
+            if candidate.eligible.contains(where: { !sites[$0].isOpen }) {
                 _ = place(index, copies: verdicts[index].copies)
+            } else if candidate.layer.allSegments.lacking(1, in: candidate.held).isEmpty {
+                verdicts[index] = .oneCopy
             } else {
                 evict(index)
             }
@@ -89,38 +92,46 @@ struct Placement {
     private mutating func place(_ index: Int, copies: Int) -> Set<Int> {
         let candidate = candidates[index]
         let size = candidate.layer.segmentBytes
+        let open = candidate.eligible.filter { sites[$0].isOpen }
+        let segments = candidate.lacking(copies).segments
+        var rooms = sites.indices.map { room($0, size) }
         var full: Set<Int> = []
-        var missing = candidate.lacking(copies).count
-        for segment in candidate.lacking(copies).segments {
+        for (done, segment) in segments.enumerated() {
             let key = Rendezvous.key(candidate.layer.id, segment: UInt64(segment))
-            var keepers = candidate.eligible.filter { shares[index][$0].contains(segment) }
-            while keepers.count < copies {
-                let open = candidate.eligible.filter { sites[$0].isOpen && !keepers.contains($0) }
-                var choices = open.filter { room($0, size) > 0 }
+            var other = candidate.eligible.first { candidate.held[$0].contains(segment) }
+            for _ in (other == nil ? 0 : 1)..<copies {
+                var choices = open
                 // If the others have room for only one copy of the rest, the emptiest holder must take the second.
-                if copies == 2, keepers.isEmpty, let largest = choices.max(by: { room($0, size) < room($1, size) }),
-                    choices.reduce(0, { $0 + ($1 == largest ? 0 : room($1, size)) }) <= missing
+                if copies == 2, other == nil, let emptiest = open.max(by: { rooms[$0] < rooms[$1] }),
+                    open.reduce(0, { $0 + rooms[$1] }) - rooms[emptiest] <= segments.count - done
                 {
-                    choices = [largest]
+                    choices = [emptiest]
                 }
-                guard let site = best(of: choices, key: key, beside: keepers.first) else {
-                    full.formUnion(open)
+                guard let site = best(of: choices, rooms: rooms, key: key, beside: other) else {
+                    for site in open where site != other { full.insert(site) }
                     break
                 }
-                keepers.append(site)
+                other = site
                 shares[index][site].insert(segment)
                 loads[site] += size
+                rooms[site] -= 1
             }
-            missing -= 1
         }
         return full
     }
 
-    /// The nearest site outside the zone of the other copy, or else the nearest.
-    private func best(of choices: [Int], key: UInt64, beside other: Int?) -> Int? {
-        let zone = other.map { sites[$0].holder.zone } ?? ""
-        let elsewhere = zone.isEmpty ? [] : choices.filter { sites[$0].holder.zone != zone }
-        return (elsewhere.isEmpty ? choices : elsewhere).min { distance($0, key) < distance($1, key) }
+    /// The nearest site with room outside the zone of the other copy, or else within it.
+    private func best(of choices: [Int], rooms: [Int], key: UInt64, beside other: Int?) -> Int? {
+        let zone = other.map { zones[$0] }
+        var best: Int?
+        var bestRank = (Int.max, 0.0)
+        for site in choices where site != other && rooms[site] > 0 {
+            let rank = (zones[site] == zone ? 1 : 0, distance(site, key))
+            guard rank < bestRank else { continue }
+            best = site
+            bestRank = rank
+        }
+        return best
     }
 
     /// The number of segments of this size that still fit, up to more than any layer needs.

@@ -127,13 +127,18 @@ package struct RetentionPlanner: Sendable {
 
     /// Publishes redundant layers as surplus, and returns those that newer inventories have confirmed since.
     ///
-    /// Of holders that would rely on each other, the later to publish sees the intention of the earlier. It relies on
-    /// such a holder only if that one's name is lower, so there is no cycle.
+    /// Of holders that would rely on each other, the later to publish sees the intention of the earlier, and does not
+    /// count its copy. If they publish at once, those with lower names withdraw.
     private mutating func confirmSurplus(
         _ placement: Placement, _ view: HolderView, images: [[WireID]], now: Duration
     ) -> Set<WireID> {
         let held = placement.candidates.filter { !$0.held[view.own].isEmpty }
-        var needed = Set(held.filter { !view.isCovered($0, copies: 2) }.map(\.layer.id))
+        func keeps(_ holder: Int, _ id: WireID) -> Bool { view.holders[holder].inventory?[id]?.isSurplus == false }
+        var needed: Set<WireID> = []
+        for candidate in held {
+            let id = candidate.layer.id
+            if !view.isCovered(candidate, copies: 2, by: { $0 < view.own || keeps($0, id) }) { needed.insert(id) }
+        }
         needed.formUnion(images.filter { $0.contains(where: needed.contains) }.joined())
         let published = surplusSince
         surplusSince = [:]
@@ -142,10 +147,7 @@ package struct RetentionPlanner: Sendable {
             let id = candidate.layer.id
             let since = published[id] ?? now
             surplusSince[id] = since
-            let isConfirmed = view.isCovered(candidate, copies: 2) { other in
-                let peer = view.holders[other]
-                return peer.heardAt > since && (other < view.own || peer.inventory?[id]?.isSurplus == false)
-            }
+            let isConfirmed = view.isCovered(candidate, copies: 2) { view.holders[$0].heardAt > since && keeps($0, id) }
             if isConfirmed { confirmed.insert(id) }
         }
         return confirmed
