@@ -9,6 +9,6 @@ struct Chunksim: ParsableCommand {
         discussion: "The same seed gives the same run. Exit status 1: a checker complained or a target was missed.",
         subcommands: [
             MembershipCommand.self, DistributionCommand.self, IndexCommand.self, FleetCommand.self, SurveyCommand.self,
-            TunablesCommand.self,
+            RetentionCommand.self, TunablesCommand.self,
         ])
 }

@@ -42,6 +42,7 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "snapshot-filter", run: fuzzSnapshotFilter),
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
         FuzzTarget(name: "node-report", run: fuzzNodeReport),
+        FuzzTarget(name: "inventory", run: fuzzInventory),
         FuzzTarget(name: "ui-request", run: UIRequestTarget.run),
         FuzzTarget(name: "file-list", run: fuzzFileList),
         FuzzTarget(name: "hub-listing", run: fuzzHubListing),
