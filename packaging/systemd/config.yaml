@@ -165,6 +165,8 @@
 #   uploadRate: unlimited
 #   # Maximum rate of uploads to one peer.
 #   uploadRatePerPeer: unlimited
+#   # Disk space for this node's share of the images and models that the cluster has recently used. 0: none.
+#   retain: 0
 
 # snapshotter:
 #   # Serve snapshots to containerd (proxy plugin `chunkd`).

@@ -152,6 +152,8 @@ package struct AgentSettings: Equatable, Sendable {
         /// The limits; nil for none.
         package var uploadBytesPerSecond: UInt64?
         package var uploadBytesPerSecondPerPeer: UInt64?
+        /// The budget for retention; 0 for none.
+        package var retainBytes: UInt64 = 0
 
         package var isEnabled: Bool { !certFile.isEmpty }
     }

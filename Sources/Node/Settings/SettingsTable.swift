@@ -217,6 +217,10 @@ package enum SettingsTable {
             "cluster.uploadRatePerPeer", \.cluster.uploadBytesPerSecondPerPeer, "unlimited",
             "Maximum rate of uploads to one peer."
         ).reloaded(),
+        .size(
+            "cluster.retain", \.cluster.retainBytes, "0", 0...(1 << 50),
+            "Disk space for this node's share of the images and models that the cluster has recently used. 0: none."
+        ),
         .bool(
             "snapshotter.enabled", \.snapshotter.enabled, false,
             "Serve snapshots to containerd (proxy plugin `chunkd`)."
