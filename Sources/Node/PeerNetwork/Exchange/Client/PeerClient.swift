@@ -252,6 +252,17 @@ package final class PeerClient: Sendable {
         return result.body
     }
 
+    /// Offers images to a holder. It takes no connection from the membership's probes.
+    package func retain(_ request: [UInt8], at peer: PeerEndpoint) async throws(PeerError) -> [UInt8] {
+        var http = PeerHTTP.Call(.post, PeerCall.retain.target)
+        http.body = request
+        http.timeouts = PeerHTTP.timeouts(connect: .seconds(3), firstByte: .seconds(5), total: .seconds(10))
+        let result: TransferResult = try await reports.perform(
+            http, to: peer, try reports.begin(), sink: .collecting(limit: PeerProtocol.maxRetainBytes))
+        guard result.head.status == 200 else { throw Self.unexpected(peer, .retain, result.head) }
+        return result.body
+    }
+
     /// Tells a peer that it sent wrong bytes.
     package func complain(_ complaint: PeerComplaint, to peer: PeerEndpoint) async throws(PeerError) {
         let call = PeerCall.complaint(complaint)

@@ -60,6 +60,9 @@ extension PeerCall {
         case ("probe", 3):
             try Self.require(method, "GET")
             self = .probe
+        case ("retain", 3):
+            try Self.require(method, "POST")
+            self = .retain
         case ("complaint", 3):
             try Self.require(method, "POST")
             self = .complaint(
@@ -124,6 +127,7 @@ extension PeerCall {
         case .mount: "/v1/mount"
         case .report: "/v1/report"
         case .probe: "/v1/probe"
+        case .retain: "/v1/retain"
         case .complaint(let complaint):
             "/v1/complaint?chunk=\(complaint.chunk.hex)&blob=\(complaint.blob.hex)&at=\(complaint.at)"
         }
@@ -140,7 +144,7 @@ extension PeerCall {
             // In every version, a part without a rank is wanted on demand.
             (request.rank == .demand ? [] : [(PeerProtocol.rankField, request.rank.rawValue)])
                 + Self.waitHeader(request.wait) + Self.fetchHeader(request.fetch)
-        case .residency, .gossip, .mount, .complaint, .report, .probe: []
+        case .residency, .gossip, .mount, .complaint, .report, .probe, .retain: []
         }
     }
 

@@ -111,10 +111,12 @@ package enum PeerCall: Sendable, Equatable {
     case report
     /// Asks for bytes without meaning, to test the path.
     case probe
+    /// Offers images to a holder. Only this request names repositories, in its body.
+    case retain
 
     /// A label for metrics.
     package enum Kind: String, Sendable, CaseIterable {
-        case chunks, residency, part, gossip, mount, complaint, report, probe, unknown
+        case chunks, residency, part, gossip, mount, complaint, report, probe, retain, unknown
     }
 
     package var kind: Kind {
@@ -127,6 +129,7 @@ package enum PeerCall: Sendable, Equatable {
         case .complaint: .complaint
         case .report: .report
         case .probe: .probe
+        case .retain: .retain
         }
     }
 }
@@ -147,6 +150,8 @@ package enum PeerProtocol {
     package static let maxGossipBytes = 64 << 10
     /// Limit of a mount request, and of its answer, in bytes.
     package static let maxMountBytes = 64 << 10
+    /// Limit of a request to a holder, and of its answer, in bytes: 4,096 layers take about 1 MiB.
+    package static let maxRetainBytes: Int = 2 << 20
     /// Limit of residency bits in a header, in bytes: 2,048 chunks, 1 GiB of 512 KiB chunks.
     package static let maxHeaderBits = 256
     /// Limit of residency bits in a body, in bytes: 8 Mi chunks, 4 TiB of 512 KiB chunks.

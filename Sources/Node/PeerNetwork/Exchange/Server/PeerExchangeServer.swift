@@ -15,16 +15,20 @@ package final class PeerExchangeServer: PeerRequestHandler {
         package let complaints: any ComplaintHandler
         /// Without one, the server answers like a version that has no reports.
         package let reports: (any ReportSupplier)?
+        /// Nil unless this node is a holder.
+        package let retention: (any RetentionHandler)?
 
         package init(
             chunks: any ChunkSupplier, gossip: any GossipHandler, mount: any MountHandler,
-            complaints: any ComplaintHandler, reports: (any ReportSupplier)? = nil
+            complaints: any ComplaintHandler, reports: (any ReportSupplier)? = nil,
+            retention: (any RetentionHandler)? = nil
         ) {
             self.chunks = chunks
             self.gossip = gossip
             self.mount = mount
             self.complaints = complaints
             self.reports = reports
+            self.retention = retention
         }
     }
 
@@ -70,6 +74,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         switch try? PeerCall(method: method, target: target, header: { _ in nil }) {
         case .gossip: PeerProtocol.maxGossipBytes
         case .mount: PeerProtocol.maxMountBytes
+        case .retain: dependencies.retention == nil ? 0 : PeerProtocol.maxRetainBytes
         case .chunks, .residency, .part, .complaint, .report, .probe, nil: 0
         }
     }
@@ -136,6 +141,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
             tell(asked, .sent)
             return PeerResponse(204)
         case .report: return await report(asked)
+        case .retain: return await retain(request.body, asked)
         case .probe:
             charge(request.peer, bytes: PeerProtocol.probeBytes)
             tell(asked, .sent)
@@ -221,13 +227,28 @@ package final class PeerExchangeServer: PeerRequestHandler {
         return PeerResponse(200, headers: [("Content-Type", "application/octet-stream")], body: .bytes(bytes))
     }
 
-    private func frame(_ bytes: [UInt8]?, _ asked: ActiveRequest) -> PeerResponse {
+    private func retain(_ body: [UInt8], _ asked: ActiveRequest) async -> PeerResponse {
+        guard let retention = dependencies.retention else {
+            tell(asked, .absent)
+            return Self.refusal(404, PeerCallError.Reason.unknownPath.rawValue)
+        }
+        let answer: [UInt8]? = await retention.retain(body, from: asked.peer)
+        charge(asked.peer, bytes: body.count + (answer?.count ?? 0))
+        var response: PeerResponse = frame(answer, asked, type: "application/json")
+        // All nodes call the same few holders.
+        response.idleTimeout = TimeAmount(Self.idleAfterMount)
+        return response
+    }
+
+    private func frame(_ bytes: [UInt8]?, _ asked: ActiveRequest, type: String = "application/x-protobuf")
+        -> PeerResponse
+    {
         guard let bytes else {
             tell(asked, .malformed, "frame")
             return Self.refusal(400, "frame")
         }
         tell(asked, .sent, bytes: UInt64(bytes.count))
-        return PeerResponse(200, headers: [("Content-Type", "application/x-protobuf")], body: .bytes(bytes))
+        return PeerResponse(200, headers: [("Content-Type", type)], body: .bytes(bytes))
     }
 
     // MARK: Answers

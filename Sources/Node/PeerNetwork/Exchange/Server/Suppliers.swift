@@ -97,6 +97,12 @@ package protocol ReportSupplier: Sendable {
     func report() async -> [UInt8]?
 }
 
+/// Takes the images that peers offer to a holder. Safe from any thread; must not block.
+package protocol RetentionHandler: Sendable {
+    /// The answer; nil if the request is malformed.
+    func retain(_ request: [UInt8], from peer: NodeName) async -> [UInt8]?
+}
+
 /// One request that was answered, for counters. `outcome` is one of a closed set.
 package struct PeerServed: Sendable {
     package enum Outcome: String, Sendable, CaseIterable {
