@@ -25,6 +25,12 @@ extension PeerSelector {
         /// Makes a plan without peers.
         package init() {}
 
+        /// Drops the peers that would have to download the chunk.
+        package mutating func keepOnlyHolders() {
+            sources = sources.filter { !$0.isParent } + lastResort
+            lastResort = []
+        }
+
         /// The sources of a chunk: copies on this node, then the peers, then the registry.
         package func located(_ key: ChunkKey, locals: [FetchSource] = []) -> LocatedChunk {
             LocatedChunk(
@@ -35,9 +41,10 @@ extension PeerSelector {
 
     /// Plans for chunks of one blob, one per chunk, in order. For chunks of one segment the same peers are asked, so
     /// that the chunks travel together.
+    /// - Parameter part: chunks with different values may be on different holders, and are planned separately.
     package mutating func plan(
         _ chunks: [(chunk: Int, rank: FetchRank)], of blob: WireID, layout: BlobLayout, index: ContentIndex,
-        now: Duration
+        now: Duration, part: (_ chunk: Int) -> Int = { _ in 0 }
     ) -> [Plan] {
         var plans: [Plan] = []
         plans.reserveCapacity(chunks.count)
@@ -48,7 +55,9 @@ extension PeerSelector {
             let segment = layout.segment(of: chunks[at].chunk)
             var end = at
             var bytes = 0
-            while end < chunks.count, layout.segment(of: chunks[end].chunk) == segment {
+            while end < chunks.count, layout.segment(of: chunks[end].chunk) == segment,
+                part(chunks[end].chunk) == part(chunks[at].chunk)
+            {
                 bytes += layout.index[chunks[end].chunk].size
                 end += 1
             }

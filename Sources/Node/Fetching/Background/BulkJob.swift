@@ -12,6 +12,8 @@ package struct BulkJob {
         case prefetch
         /// Passes at the pacer's rate, until the image is complete.
         case hydration
+        /// One pass, only from peers that have the chunks, and only while nothing more urgent is pending.
+        case retention
 
         var rank: FetchRank { self == .replay ? .replay : .background }
     }

@@ -17,6 +17,8 @@ struct BulkJobs {
     /// While the disk is nearly full, the hydration jobs that may go on; nil when all may.
     var hydrationAllowed: Set<UInt64>?
     private var jobs: [BulkJob] = []
+    /// The pending chunks that only retention has requested. They stay here when their job is stopped.
+    private var retained: Set<ChunkKey> = []
     /// Hydration jobs that wait for their time or for a slot. They cost a miss nothing.
     private var resting = RestingJobs()
     private var pacer: HydrationPacer
@@ -109,7 +111,20 @@ struct BulkJobs {
 
     func abandon() { for job in jobs { job.completion?(job.outcome) } }
 
+    /// Whether no registry may be asked for a chunk, by this node or on its behalf.
+    func isOnlyFromPeers(_ key: ChunkKey, _ scheduler: FetchScheduler) -> Bool {
+        retained.contains(key) && scheduler.rank(of: key) == .background
+    }
+
+    /// Whether a range would take chunks from a registry or a store for retention alone.
+    func forbids(_ plan: RangePlan, _ scheduler: FetchScheduler) -> Bool {
+        guard !retained.isEmpty, plan.source.peer == nil, plan.rank == .background else { return false }
+        return plan.chunks.lazy.map { ChunkKey(plan.blob, $0) }
+            .allSatisfy { isOnlyFromPeers($0, scheduler) || !scheduler.isPending($0) }
+    }
+
     mutating func restartAll(at time: Duration) {
+        retained = []
         jobs += resting.removeAll { _ in true }
         for number in jobs.indices { jobs[number].restart(at: time) }
     }
@@ -185,6 +200,10 @@ struct BulkJobs {
         guard room >= window / 2, scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks else {
             return nil
         }
+        if kind == .retention, scheduler.urgentDemand > 0 || scheduler.pendingSpeculative > scheduler.pendingBackground
+        {
+            return nil
+        }
         var bytes = Int.max
         if kind == .hydration {
             guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
@@ -222,7 +241,8 @@ struct BulkJobs {
             metrics.traces.chunks.increment(by: UInt64(next.keys.count))
             metrics.traces.bytes.increment(by: UInt64(next.bytes))
             jobs[number].outcome.asked += UInt64(next.keys.count)
-        case .prefetch: break
+        case .prefetch: retained.subtract(next.keys)
+        case .retention: retained.formUnion(next.keys)
         }
         jobs[number].outstanding.formUnion(next.keys)
         return (next.keys, kind.rank)
@@ -231,6 +251,7 @@ struct BulkJobs {
     mutating func noteSettled(
         _ key: ChunkKey, _ resident: Bool, _ source: FetchSource?, _ blobTable: FetchBlobTable, now: Duration
     ) {
+        retained.remove(key)
         for number in jobs.indices where jobs[number].outstanding.remove(key) != nil {
             if resident {
                 count(key, from: source, for: number, blobTable, now)

@@ -36,10 +36,11 @@ struct ChunkLocator: Sendable {
     func sources(
         for answers: [(key: ChunkKey, locations: [ChunkLocation])], _ blobTable: FetchBlobTable,
         _ scheduler: FetchScheduler,
-        expectsSources: Bool = false
+        expectsSources: Bool = false, isOnlyFromPeers: (ChunkKey) -> Bool = { _ in false }
     ) -> [LocatedChunk] {
         var plans = plans(for: answers.map(\.key), blobTable, scheduler)
         for number in plans.indices where expectsSources { plans[number].expectsPeer = true }
+        for number in plans.indices where isOnlyFromPeers(answers[number].key) { plans[number].keepOnlyHolders() }
         return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.locations, blobTable)) }
     }
 

@@ -244,7 +244,12 @@ package final class FetchEngine {
 
     private func noteLocated(_ answers: [(key: ChunkKey, locations: [ChunkLocation])]) {
         tellDescribed()
-        perform(.located(locator.sources(for: answers, blobTable, scheduler, expectsSources: describing > 0)))
+        let located: [LocatedChunk] = locator.sources(
+            for: answers, blobTable, scheduler, expectsSources: describing > 0
+        ) {
+            bulk.isOnlyFromPeers($0, scheduler)
+        }
+        perform(.located(located))
         for (key, _) in answers {
             for chunk in blobTable[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
         }
@@ -331,6 +336,8 @@ package final class FetchEngine {
     }
 
     private func fetch(_ plan: RangePlan) {
+        // The registry stays among the sources of such chunks, since a reader may yet join them.
+        if bulk.forbids(plan, scheduler) { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .local)) }
         let blob = blobTable[plan.blob]
         guard let gate, let handle = blob.handle,
             let description = plan.source.origin.flatMap({ blob.knownDescriptions[$0] }) ?? blob.description

@@ -236,6 +236,9 @@ package final class FetchEventQueue: Sendable {
         await run(.replay, portions, isLearned: isLearned)
     }
 
+    /// Copies the absent ones of these chunks from peers. It returns and is cancelled like `prefetch`.
+    package func retain(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.retention, portions) }
+
     private func run(
         _ kind: BulkJob.Kind, _ portions: [Portion], isLearned: Bool = false,
         progress: (@Sendable (BulkJob.Outcome) -> Void)? = nil
