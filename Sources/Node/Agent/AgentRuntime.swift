@@ -236,6 +236,7 @@ package final class AgentRuntime: Sendable {
 
     private func serve() async throws {
         await preheater.restore()
+        await images.retention?.restore()
         let onShortage: @Sendable () -> Void = { [weak self] in self?.noteShortage() }
         let control = try await ControlServer.start(
             path: settings.controlSocket, group: EventLoops.control, service: service, logger: logger,
@@ -262,6 +263,7 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { await notices.answerEngine() }
             tasks.addTask { await self.maintain() }
             tasks.addTask { await self.preheater.run() }
+            if let retention = images.retention { tasks.addTask { await retention.run() } }
             tasks.addTask { await self.announceLosses() }
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
             if let scrubber { tasks.addTask { await scrubber.run() } }

@@ -87,6 +87,7 @@ package final class ClusterNode: Sendable {
     package let partTable: PartTable
     package let deltas: DeltaPlans
     package let leads: RolloutLeads
+    package let retention: RetentionPeers
     let view: ClusterView
     let advertised: Mutex<AdvertisedAddress>
     private let zone: Mutex<String>
@@ -126,7 +127,7 @@ package final class ClusterNode: Sendable {
         guard
             let bare = NodeRecord(
                 name: own, boot: boot, incarnation: boot, address: advertise.text, zone: settings.zone,
-                version: chunkdVersion, commit: chunkdCommit ?? "")
+                version: chunkdVersion, commit: chunkdCommit ?? "", retainBytes: settings.retainBytes)
         else { throw AgentError(.cluster, "cluster.zone or cluster.advertise is too long") }
         // Without a certificate nothing is sent. The record is signed when one arrives.
         let record: NodeRecord = store.current == nil ? bare : try RecordSigner(store).signed(bare)
@@ -152,6 +153,7 @@ package final class ClusterNode: Sendable {
         trackers = Trackers(view, client: client, gossip: gossip)
         deltas = DeltaPlans(view, blobs: blobs)
         leads = RolloutLeads(view, trackers: trackers)
+        retention = RetentionPeers(view, blobs: blobs, trackers: trackers, client: client)
         chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: dependencies.gate)
         metadata = MetadataSharing(
             view, client: client, trackers: trackers, waiting: waiting,
@@ -225,11 +227,11 @@ package final class ClusterNode: Sendable {
         }
     }
 
-    /// Asks trackers whether a live peer has all of a blob, under any of these ids.
+    /// Asks trackers whether a live peer has all of a blob, or the holders together do, under any of these ids.
     package func findsCompleteCopy(under ids: [WireID]) async -> Bool {
         if view.isAlone { return false }
         await trackers.seekAndConfirm(ids)
-        return ids.contains(where: view.isCompleteOnPeer)
+        return ids.contains { view.isCompleteOnPeer($0) || view.isCompleteOnHolders($0) }
     }
 
     /// Whether a live peer is known to have all of a blob, or all pieces of a pull.
@@ -306,7 +308,8 @@ package final class ClusterNode: Sendable {
         let uploads = UploadThrottle(Self.uploadLimits(dependencies.settings), loop: group.next())
         let exchange = PeerExchangeServer(
             PeerExchangeServer.Dependencies(
-                chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder),
+                chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder,
+                retention: dependencies.settings.retainBytes > 0 ? retention : nil),
             uploads: uploads,
             disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = dependencies.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })

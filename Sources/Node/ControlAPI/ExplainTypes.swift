@@ -174,6 +174,8 @@ package struct DrainReply: Codable, Equatable, Sendable {
     /// Whether the other nodes were told that this one is leaving; false when there are none.
     package var announced: Bool
     package var seconds: Double
+    /// Number of shared images of which the holders have no complete copy; absent without holders.
+    package var unretainedImages: UInt64?
 
     package init(images: UInt64, filledChunks: UInt64, missingChunks: UInt64, announced: Bool, seconds: Double) {
         self.images = images

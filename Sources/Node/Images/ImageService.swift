@@ -93,6 +93,8 @@ package final class ImageService: Sendable {
     package let stalls: StalledDownloads
     package let downloads: DownloadBoard
     package let deliveries: FileDeliveries
+    /// Nil without peers.
+    package let retention: RetentionService?
 
     package init(
         _ dependencies: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
@@ -150,6 +152,8 @@ package final class ImageService: Sendable {
         containers = PullCoordinator(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
         stranded = StrandedImages(dependencies, table, space)
+        retention = dependencies.cluster.map { [opener, challenge] in RetentionService(opener, challenge, $0, settings)
+        }
     }
 
     /// Applies the settings that an operator may change while chunkd runs.

@@ -220,6 +220,14 @@ package struct Membership: Sendable {
         table.slots.indices.compactMap { member(at: $0) }.sorted { $0.record.name < $1.record.name }
     }
 
+    /// The live members with a budget for retention, ordered by name.
+    package var holders: [NodeRecord] {
+        table.slots.indices.compactMap { slot -> NodeRecord? in
+            guard let member = member(at: slot), member.record.retainBytes > 0 else { return nil }
+            return member.state == .alive || member.state == .suspect ? member.record : nil
+        }.sorted { $0.name < $1.name }
+    }
+
     /// The addresses that members give for themselves, in no order.
     package var addresses: [String] { table.slots.compactMap { $0?.record.address } }
 

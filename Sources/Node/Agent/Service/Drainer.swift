@@ -7,7 +7,7 @@ import Images
 import LinuxSystem
 import Logging
 
-/// Takes this node out of the cluster, after completing its mounted images.
+/// Takes this node out of the cluster, after completing its mounted images and handing its data to the holders.
 struct Drainer {
     let images: ImageService
     let gate: GateClient
@@ -19,7 +19,8 @@ struct Drainer {
     func drain(_ request: DrainRequest, progress: @escaping ControlCall.Progress) async throws -> DrainReply {
         let start = Monotonic.now
         try await images.sync.waitUntilSynced()
-        cluster?.stopServing()
+        // Holders copy from this node until it departs.
+        if cluster?.retention.holders().isEmpty == true { cluster?.stopServing() }
         events.note(.draining, cluster?.own.text ?? "this node")
         logger.notice("draining", metadata: ["hydrate": "\(request.hydrate)"])
         let mounted = try await gate.list().filter(\.mounted)
@@ -39,9 +40,14 @@ struct Drainer {
             }
             try Task.checkCancellation()
         }
+        let unretained: Int? = try await images.retention?.drain {
+            progress(ProgressReport("retain", done: $0, of: $1))
+        }
         await cluster?.depart()
-        return DrainReply(
+        var reply = DrainReply(
             images: UInt64(mounted.count), filledChunks: outcome.filled, missingChunks: outcome.failed,
             announced: cluster != nil, seconds: start.secondsElapsed)
+        reply.unretainedImages = unretained.map { UInt64($0) }
+        return reply
     }
 }

@@ -14,6 +14,8 @@ struct BlobTable {
     var swarms: [BlobKey: Swarm] = [:]
     /// The blobs by their names on the wire. Images with the same blob and policy share one name.
     var byID: [WireID: BlobKey] = [:]
+    /// The blobs that this node has only as a holder.
+    var retained: Set<BlobKey> = []
 
     /// Shares a blob under the id that one of its images has for it.
     mutating func share(_ blob: BlobKey, as id: WireID, key: ManifestKey?, layout: BlobLayout) {
@@ -57,6 +59,7 @@ struct BlobTable {
             guard let file = swarm.file else { return .answer(.busy(retryAfter: .zero, holders: [])) }
             return serve(request, peer, swarm, file, now)
         }
+        if retained.contains(key) { return .answer(.absent(swarm.window(around: request.at))) }
         let isInFlight = swarm.isInFlight(request.at, now)
         let segment = swarm.layout.segment(of: request.at)
         if request.fetch, mayWait, !hasAsked, !isInFlight,

@@ -35,9 +35,14 @@ package final class PeerChunkSource: PeerFetcher {
         let time = now
         let id: WireID? = blobs.begin(chunks.map(\.chunk), of: blob)
         introducer.introduce(blob)
+        let segments: RetentionSegments? =
+            view.hasHolders.load(ordering: .relaxed)
+            ? RetentionSegments(chunkCount: layout.index.count, rawSize: layout.index.rawSize) : nil
         var plans: [PeerSelector.Plan] = view.state.withLock { state in
             guard let id else { return chunks.map { _ in PeerSelector.Plan() } }
-            return state.selector.plan(chunks, of: id, layout: layout, index: state.index, now: time)
+            return state.selector.plan(chunks, of: id, layout: layout, index: state.index, now: time) {
+                segments?.segment(of: $0) ?? 0
+            }
         }
         if time < Self.joinTime, id == nil || view.state.withLock({ $0.index.liveCount <= 1 }) {
             for number in plans.indices { plans[number].expectsPeer = true }

@@ -57,6 +57,7 @@ package final class ImageSharing: Sendable {
         }
         guard isNew else { return add(layers, to: image) }
         guard isMounting else { return }
+        view.findHolders()
         let ids: [WireID] = shared.ids
         blobs.publish(ids)
         await trackers.seekAndConfirm(ids)

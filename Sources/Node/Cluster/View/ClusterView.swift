@@ -20,6 +20,7 @@ final class ClusterView: Sendable {
     let nameConflicts: Mutex<NameConflicts> = Mutex(NameConflicts())
     let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
+    let hasHolders = Atomic(false)
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
     let logger: Logger

@@ -26,9 +26,10 @@ package enum EvictionPolicy: Sendable {
     }
 
     /// The images that may be removed, least recently used first. `now` is a Unix time in seconds.
+    /// - Parameter retained: images that the node has only as a holder. They go first, however new they are.
     func candidates(
         among images: [GateProtocol.ImageInfo], records: [Digest: CatalogueImage], held: Set<Digest>, dryRun: Bool,
-        now: Double
+        now: Double, retained: Set<Digest> = []
     ) -> [GateProtocol.ImageInfo] {
         var usedBefore = Double.infinity
         if case .free = self { usedBefore = now - Self.leastAge }
@@ -38,6 +39,7 @@ package enum EvictionPolicy: Sendable {
         return images.filter { !($0.mounted && (dryRun || $0.isPartial)) && records[$0.manifest]?.isPinned != true }
             .map { info -> (lastUsed: Double, info: GateProtocol.ImageInfo) in
                 let lastUsed = records[info.manifest]?.lastUsed ?? 0
+                if retained.contains(info.manifest), !info.mounted { return (min(0, lastUsed - now) - 1, info) }
                 // If the last use is in the future, the clock was ahead then. Such an image would stay until that time
                 // has come.
                 return (lastUsed > now + Self.leastAge ? 0 : lastUsed, info)

@@ -60,7 +60,7 @@ package struct Evictor {
         let candidates: [GateProtocol.ImageInfo] = collection.candidates(
             among: images, records: byDigest, held: preheat.images.union(locks.held.keys),
             dryRun: dryRun,
-            now: WallClock.seconds)
+            now: WallClock.seconds, retained: table.retained)
         for info in candidates {
             if goal == 0 { break }
             guard !locks.isBusy(info.manifest) else {
@@ -232,6 +232,15 @@ package struct Evictor {
             // A container that still runs uses the image's file system. A later collection removes the image.
             return nil
         }
+    }
+
+    /// Removes an image if the node has it only as a holder.
+    func removeRetained(_ digest: Digest) async throws {
+        guard try await dependencies.catalogue.image(digest)?.isPinned != true, !preheat.images.contains(digest),
+            table.retained.contains(digest), table.states[digest]?.info.mounted == false, !locks.isBusy(digest),
+            locks.held[digest] == nil
+        else { return }
+        _ = try await remove(digest)
     }
 
     /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.

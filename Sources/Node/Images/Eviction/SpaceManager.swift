@@ -203,6 +203,17 @@ package final class SpaceManager {
         Task { await prepare(isPreheat: isPreheat) }
     }
 
+    /// The bytes that retention may add without causing an eviction, even after the running downloads.
+    func roomForRetention() async -> UInt64 {
+        guard !isSpaceLow, let space: FileSystemSpace = await space() else { return 0 }
+        var room: UInt64 = SpaceRation.room(in: space)
+        room -= min(room, downloads.unwritten(on: space))
+        if let outlook: Outlook = await outlook() {
+            room = min(room, outlook.expected - min(outlook.expected, outlook.marks.stop))
+        }
+        return quota.highWaterBytes > 0 ? min(room, quota.lowWaterBytes - min(quota.lowWaterBytes, cachedBytes)) : room
+    }
+
     /// The free space now, and once the running downloads have ended.
     private struct Outlook {
         let marks: SpaceMarks

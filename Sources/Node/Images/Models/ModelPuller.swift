@@ -84,6 +84,9 @@ struct ModelPuller {
         }
         if !manifest.request.isStreamed { manifest = try await indexed(manifest, all) }
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
+        if manifest.request.isRetention, !needed.isEmpty || !manifest.missingLayers.isEmpty {
+            throw PullRequest.NotLazy()
+        }
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingDiffIDs.reduce(0) { $0 + $1.descriptor.size }
         if !manifest.request.isStreamed {
@@ -144,8 +147,11 @@ struct ModelPuller {
             if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
                 return FilePuller.Job(file, access)
             }
-            return FilePuller.Job(
-                file, try await FileAccess.prove(file, at: origin, dependencies.registry(for: manifest)))
+            let proven = origin.name == manifest.request.reference.name ? manifest.request.provenFiles : nil
+            if let access = proven?.withLock({ $0[file.content.layerID] }) { return FilePuller.Job(file, access) }
+            let access = try await FileAccess.prove(file, at: origin, dependencies.registry(for: manifest))
+            proven?.withLock { $0[file.content.layerID] = access }
+            return FilePuller.Job(file, access)
         }
     }
 

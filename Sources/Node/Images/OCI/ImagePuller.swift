@@ -43,7 +43,8 @@ struct ImagePuller {
     /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
     /// prefetch ends this node's own lead.
     private func afterLeader(_ indexed: ResolvedManifest) async throws -> ResolvedManifest {
-        guard indexed.request.priority.isBackground, let cluster = dependencies.cluster, !cluster.isAlone,
+        guard indexed.request.priority.isBackground, !indexed.request.isRetention, let cluster = dependencies.cluster,
+            !cluster.isAlone,
             !cluster.hasOlderMembers
         else { return indexed }
         var manifest: ResolvedManifest = indexed
@@ -73,6 +74,7 @@ struct ImagePuller {
         try manifest.checkDeviceLimit()
         var missing = manifest.missingDiffIDs
         guard !missing.isEmpty else { return manifest }
+        if manifest.request.isRetention { throw PullRequest.NotLazy() }
         // When room is made, the gate spares layers that were asked for.
         for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.diffID == layer.diffID }) {
             if try await !puller.keep(layer.diffID) { missing.append(layer) }
@@ -141,6 +143,8 @@ struct ImagePuller {
     }
 
     func offerToIndexer(_ manifest: ResolvedManifest) async {
+        // A holder would have to download what the indexer asks for.
+        if table.retained.contains(manifest.digest) { return }
         if let offers, await peers.sharing(of: manifest) != nil { offers.begin(manifest) }
     }
 

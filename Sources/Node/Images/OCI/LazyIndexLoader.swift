@@ -94,7 +94,7 @@ struct LazyIndexLoader: Sendable {
             }
         }
         await findByLayer(&progress, &failures)
-        if mayBeLazy, !Task.isCancelled { conclude(progress, failures) }
+        if mayBeLazy, !Task.isCancelled, !manifest.request.isRetention { conclude(progress, failures) }
         explain(&progress, failures)
         await keepForPeers(progress)
         await sources.exchange?.announce(manifest)

@@ -247,6 +247,15 @@ final class MetadataExchange: Sendable {
         await learnedTrace(of: manifest.digest) { Self.matches($0, manifest) }
     }
 
+    /// One peer's learned trace, if it matches the image.
+    func learnedTrace(of manifest: ResolvedManifest, from peer: NodeName) async -> AccessTrace? {
+        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        await cluster.metadata.seekMetadata(.learnedTrace, of: manifest.digest, isFirst: true)
+        let bytes: [UInt8]? = await cluster.metadata.metadataPart(
+            MetadataDocument.learnedTrace.rawValue, size: LearnedTrace.maxBytes, of: manifest.digest, from: peer)
+        return bytes.flatMap { try? AccessTrace(decoding: $0) }.flatMap { Self.matches($0, manifest) ? $0 : nil }
+    }
+
     func learnedTrace(of image: Digest, where isUsable: @Sendable (AccessTrace) -> Bool) async -> AccessTrace? {
         await cluster.metadata.seekMetadata(.learnedTrace, of: image, isFirst: false)
         var search: MetadataSearch = MetadataSearch(

@@ -167,6 +167,11 @@ package struct ImageOpener {
     private func openNow(_ image: AuthorizedImage, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
+        if manifest.request.isRetention {
+            if known == nil { table.retained.insert(manifest.digest) }
+        } else if mount || name != nil {
+            table.retained.remove(manifest.digest)
+        }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount ? replayer.lookForTrace(manifest, known: known) : nil
         do {

@@ -22,6 +22,7 @@ final class LayerAccess {
     /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
     func check(_ manifest: ResolvedManifest) async throws {
         for (layer, chain) in Self.claims(of: manifest) where await !isKnown(layer.pair, orChain: chain) {
+            if manifest.request.isRetention { throw PullRequest.NotLazy() }
             let limit: UInt64 = try Self.archiveLimit(of: layer, in: manifest)
             dependencies.logger.info(
                 "a layer of another image is downloaded to verify that this image has it too",

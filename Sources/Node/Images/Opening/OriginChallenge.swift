@@ -48,12 +48,14 @@ package final class OriginChallenge: Sendable {
     }
 
     /// Throws unless the requested repository of a pulled image serves its data to its requester.
+    /// - Parameter only: limits the check to these blobs, which gives no proof.
     /// - Returns: the manifest with the proof that `ImageAccess` requires.
-    package func check(_ manifest: ResolvedManifest) async throws -> ResolvedManifest {
+    package func check(_ manifest: ResolvedManifest, only: Set<BlobKey>? = nil) async throws -> ResolvedManifest {
         let origin: Reference = manifest.request.reference
         let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
         // The files of models have their own proof: FileAccess.
-        _ = try await blobs.filter { !$0.isFile }.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
+        let challenged: [BlobParts] = blobs.filter { !$0.isFile && only?.contains($0.key) != false }
+        _ = try await challenged.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
             if proven.withLock({ $0.contains(claim) }) { return }
             try await check(blob, at: origin, kinds.dependencies.registry(for: manifest))
@@ -63,7 +65,7 @@ package final class OriginChallenge: Sendable {
             }
         }
         var checked: ResolvedManifest = manifest
-        checked.originProof = Proof(reference: origin)
+        if only == nil { checked.originProof = Proof(reference: origin) }
         return checked
     }
 

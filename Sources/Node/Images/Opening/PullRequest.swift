@@ -1,10 +1,13 @@
 import ChunkCore
 import FetchScheduling
+import LinuxSystem
 import OCISpec
 import RegistryClient
 
 /// Who wants an image, how urgently, and which of its layers. A value.
 package struct PullRequest: Sendable {
+    struct NotLazy: Error {}
+
     package typealias RoomCheck = @Sendable (_ bytes: UInt64) async throws -> Void
 
     /// The repository that the caller named, with the image's digest.
@@ -25,6 +28,12 @@ package struct PullRequest: Sendable {
     var isStreamed: Bool = false
     /// Whether it only takes over an image that an earlier process opened.
     var isRestored: Bool = false
+    /// Whether a holder makes it. It then fails with `NotLazy` instead of downloading a layer or a file.
+    var isRetention: Bool = false
+    /// Whether lazy indexes are also looked for in repositories.
+    var searchesRepositories: Bool = true
+    /// By layer ID, for a request that is repeated: the rights to files that its repository has shown.
+    var provenFiles: Monitor<[Digest: FileAccess]>?
 
     package var isPreheat: Bool { priority == .preheat }
 }

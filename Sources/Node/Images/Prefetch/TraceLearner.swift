@@ -115,6 +115,18 @@ final class TraceLearner {
         if table.states[manifest.digest] == nil { builds?.withdraw(manifest.digest) }
     }
 
+    /// The length of the image's stored trace; 0 without one.
+    func storedChunks(of image: Digest) async -> Int { await exchange?.storedLearnedTrace(of: image)?.chunkCount ?? 0 }
+
+    /// Keeps a peer's trace of an image that does not run here, if it is longer than the stored one.
+    func copy(of manifest: ResolvedManifest, from peer: NodeName) async {
+        guard let exchange = exchange(for: manifest), let trace = await exchange.learnedTrace(of: manifest, from: peer),
+            await trace.chunkCount > storedChunks(of: manifest.digest), table.states[manifest.digest] != nil
+        else { return }
+        await store(trace, of: manifest, exchange)
+        await announce(manifest)
+    }
+
     /// Begins to record at once. The recording is dropped if the lookup finds a published trace.
     func start(_ manifest: ResolvedManifest, _ rules: LearnedTrace, _ lookup: TraceLookup) {
         guard let exchange = exchange(for: manifest), recordings.count < Self.maxRecordings else { return }

@@ -38,6 +38,8 @@ package final class ImageTable {
     var states = ImageStates()
     /// Whether it has all images of the gate.
     var isComplete: Bool = false
+    /// The images that this node has only as a holder.
+    var retained: Set<Digest> = []
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 

@@ -129,7 +129,7 @@ struct DrainCommand: AsyncParsableCommand {
               chunkctl drain
               chunkctl drain --no-hydrate
 
-            chunkd stops serving peers, downloads the rest of the mounted images, and announces that it is leaving.
+            chunkd completes the mounted images, lets any holders copy its data, and announces that it is leaving.
             Mounted images keep working. chunkd rejoins when it is restarted. Exits 1 when chunks could not be fetched.
             """)
 
@@ -146,7 +146,8 @@ struct DrainCommand: AsyncParsableCommand {
         try Console.show(reply, as: common.output) {
             let fetched = "\(reply.images) mounted images, \(reply.filledChunks) chunks fetched"
             let told = reply.announced ? "the cluster knows that this node is leaving" : "this node has no peers"
-            return "\(fetched); \(told); \(Table.seconds(reply.seconds))"
+            let retained: String = reply.unretainedImages.map { "; \($0) images not retained" } ?? ""
+            return "\(fetched)\(retained); \(told); \(Table.seconds(reply.seconds))"
         }
         if reply.missingChunks > 0 {
             throw ToolError(

@@ -1,0 +1,281 @@
+import Catalogue
+import ChunkCore
+import Cluster
+import Concurrency
+import Fetching
+import Foundation
+import Glibc
+import Gossip
+import LinuxSystem
+import Logging
+import OCISpec
+import RetentionPlan
+
+/// The images that were offered to this holder. It opens them, copies their traces, and keeps the ledger.
+@ImageActor
+final class HeldImages {
+    struct Entry {
+        var offer: RetentionOffer
+        let repository: String
+        /// Nil while the image is open on this node. `copying` precedes the first attempt, and `noSpace` follows an eviction.
+        var obstacle: RetentionProgress.Reason? = .copying
+        /// The last nodes that have offered it with chunks of their own.
+        var sources: [NodeName] = []
+        /// When a node that uses it last offered it.
+        var usedAt: ContinuousClock.Instant = .now
+        /// When it last had news for the copier, which resets this.
+        var changedAt: ContinuousClock.Instant? = .now
+        /// Whether the holders together have all copies that they will have.
+        var isSettled: Bool = false
+        /// Whether its layers are from this node's own copy, and not from a peer's offer.
+        var isVerified: Bool = false
+        var failures: Int = 0
+        fileprivate var offeredAt: ContinuousClock.Instant = .now
+        fileprivate var retryAt: ContinuousClock.Instant = .now
+        /// A peer with a longer trace, and the attempts that are left.
+        fileprivate var trace: (peer: NodeName, chunks: Int, attempts: Int)?
+        /// Kept while its index is awaited, so that the registry is asked once.
+        fileprivate var resolved: ResolvedManifest?
+    }
+
+    /// docs/internals/formats/holders.md, "The ledger".
+    private struct Ledger: Codable, Equatable {
+        var images: [RetentionOffer] = []
+        var retained: [Digest] = []
+        var claims: [String: UInt64] = [:]
+    }
+
+    nonisolated static let maxImages: Int = 1024
+    /// Time without an offer after which no node is taken to have an image.
+    static let lifetime: Duration = HolderContact.renewal * 3
+    private static let maxSources: Int = 4
+    private static let traceAttempts: Int = 5
+    private static let opensAtOnce: Int = 4
+    private static let openTimeout: Duration = .seconds(300)
+    /// The delays while an index may be under way, for `indexAttempts`, and after any other failure.
+    private static let indexBackoff = Backoff(first: .seconds(1), limit: .seconds(10))
+    private static let indexAttempts: Int = 120
+    private static let backoff = Backoff(first: .seconds(5), limit: .seconds(1800), jitter: 0.2)
+
+    var entries: [Digest: Entry] = [:]
+    /// By layer id, one bit for each segment that this node has begun to hold. Other resident chunks are its own cache.
+    var claims: [Digest: UInt64] = [:]
+    let changes = Signal()
+    private let access: RetentionOpener
+    private let peers: RetentionPeers
+    private let path: String
+    private var saved = Ledger()
+    private var opening: [Digest: [BlobKey]] = [:]
+    private var running: [Digest: Task<Void, Never>] = [:]
+    private var opener: ImageOpener { access.opener }
+    private var table: ImageTable { opener.table }
+
+    nonisolated init(_ access: RetentionOpener, _ peers: RetentionPeers, path: String) {
+        self.access = access
+        self.peers = peers
+        self.path = path
+    }
+
+    /// The open images, for other holders.
+    var offers: [Digest: RetentionOffer] { entries.compactMapValues { $0.obstacle == nil ? $0.offer : nil } }
+
+    func obstacle(to image: Digest) -> RetentionProgress.Reason? {
+        guard let entry = entries[image] else { return .noSpace }
+        return entry.obstacle ?? (entry.changedAt != nil && !entry.isSettled || entry.trace != nil ? .copying : nil)
+    }
+
+    // MARK: - Offers
+
+    func take(_ offer: RetentionOffer, from peer: NodeName) {
+        guard let repository = offer.repository, entries[offer.manifest] != nil || entries.count < 2 * Self.maxImages
+        else { return }
+        var fresh = Entry(
+            offer: RetentionOffer(
+                manifest: offer.manifest, reference: offer.reference, lastUsed: 0, layers: offer.layers),
+            repository: repository)
+        if opener.peers.policy.policy(of: repository) == .none { fresh.obstacle = .unshared }
+        var entry: Entry = entries[offer.manifest] ?? fresh
+        // Another repository may admit this node.
+        if entry.repository != repository, [.unshared, .unauthorized, .unavailable].contains(entry.obstacle),
+            running[offer.manifest] == nil
+        {
+            entry = fresh
+        }
+        let lastUsed: UInt64 = min(offer.lastUsed, UInt64(max(0, WallClock.seconds)) + 60)
+        if lastUsed > entry.offer.lastUsed {
+            entry.offer.lastUsed = lastUsed
+            entry.retryAt = min(entry.retryAt, .now + .seconds(5))
+            if entry.obstacle == .noSpace { entry.obstacle = .copying }
+        }
+        entry.offeredAt = .now
+        if offer.residentChunks > 0 {
+            entry.sources = entry.sources.filter { $0 != peer }.suffix(Self.maxSources - 1) + [peer]
+            entry.usedAt = .now
+            entry.changedAt = .now
+        }
+        if offer.traceChunks > max(entry.offer.traceChunks, entry.trace?.chunks ?? 0) {
+            entry.trace = (peer, offer.traceChunks, Self.traceAttempts)
+        }
+        entries[offer.manifest] = entry
+        changes.wake()
+    }
+
+    /// Follows the gate's images, keeps the limits, and begins the attempts that are due.
+    func update(hasRoom: Bool) async {
+        guard table.isComplete else { return }
+        for (image, entry) in entries where running[image] == nil {
+            if entry.obstacle == nil, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
+            // A long pull provides its lower layers first.
+            if entry.obstacle == nil, let keys = table.states[image]?.keys, !keys.isEmpty,
+                keys.count != entry.offer.layers.count
+            {
+                entries[image]?.offer.layers = table.retainableBlobs(of: image).map(\.layer)
+            }
+            if entry.obstacle == .copying, !hasRoom, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
+            if entry.obstacle == .noSpace, hasRoom, !entry.isVerified { entries[image]?.obstacle = .copying }
+            if entry.obstacle != nil, entry.offeredAt + Self.lifetime < .now { entries[image] = nil }
+        }
+        table.retained = table.retained.filter { running[$0] != nil || table.states[$0]?.info.mounted == false }
+        while let victim: Digest = overflow() { entries[victim] = nil }
+        for image in table.retained
+        where running[image] == nil && (entries[image] == nil || entries[image]?.obstacle == .noSpace) {
+            await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
+        }
+        tellPeers()
+        let due = entries.filter { image, entry in
+            guard running[image] == nil, entry.retryAt <= .now, entry.obstacle != .noSpace, entry.obstacle != .unshared
+            else { return false }
+            return entry.obstacle == nil ? entry.trace != nil : hasRoom || table.states[image] != nil
+        }
+        for (image, entry) in due.sorted(by: { $0.value.retryAt < $1.value.retryAt }).prefix(
+            Self.opensAtOnce - running.count)
+        {
+            running[image] = Task {
+                if entry.obstacle != nil { await open(entry) }
+                await copyTrace(of: image)
+                running[image] = nil
+                changes.wake()
+            }
+        }
+    }
+
+    func stop() async {
+        for task in running.values { task.cancel() }
+        for task in running.values { await task.value }
+        await save()
+    }
+
+    /// The image to forget if there are too many images or layers: the oldest of the repository that has most. Images
+    /// that have failed or were evicted go first.
+    private func overflow() -> Digest? {
+        guard entries.count > Self.maxImages || Set(entries.values.flatMap(\.offer.ids)).count > Inventory.maxLayers
+        else { return nil }
+        let counts: [String: Int] = entries.values.reduce(into: [:]) { $0[$1.repository, default: 0] += 1 }
+        func order(_ entry: Entry) -> (Int, Int, UInt64, Digest) {
+            (
+                entry.obstacle == nil || entry.obstacle == .copying ? 1 : 0, -counts[entry.repository, default: 0],
+                entry.offer.lastUsed, entry.offer.manifest
+            )
+        }
+        return entries.values.min { order($0) < order($1) }?.offer.manifest
+    }
+
+    private func tellPeers() {
+        let blobs: [BlobKey] = table.keys(of: Array(table.retained)) + opening.values.joined()
+        peers.setRetained(Set(blobs.filter { table.states.images(with: $0).allSatisfy(table.retained.contains) }))
+    }
+
+    // MARK: - Opening
+
+    private func open(_ entry: Entry) async {
+        let image: Digest = entry.offer.manifest
+        do {
+            if table.states[image] == nil { try await withTimeout(Self.openTimeout) { try await self.pull(entry) } }
+            let layers: [RetentionOffer.Layer] = table.retainableBlobs(of: image).map(\.layer)
+            guard let origin = table.states[image]?.repository, !layers.isEmpty else { throw PullRequest.NotLazy() }
+            entries[image]?.obstacle = opener.peers.policy.policy(of: origin.name) == .none ? .unshared : nil
+            entries[image]?.offer.layers = layers
+            entries[image]?.offer.traceChunks = 0
+            entries[image]?.isVerified = true
+            entries[image]?.isSettled = false
+            entries[image]?.resolved = nil
+            entries[image]?.failures = 0
+            entries[image]?.changedAt = .now
+            tellPeers()
+        } catch {
+            let reason: RetentionProgress.Reason = RetentionOpener.reason(for: error)
+            let isAwaited: Bool = reason == .noIndex && entry.failures < Self.indexAttempts
+            if !isAwaited { entries[image]?.resolved = nil }
+            entries[image]?.obstacle = reason
+            entries[image]?.failures += 1
+            entries[image]?.retryAt =
+                .now + (isAwaited ? Self.indexBackoff : Self.backoff).delay(afterFailures: entry.failures + 1)
+            guard reason != entry.obstacle, !Task.isCancelled else { return }
+            opener.dependencies.logger.info(
+                "an image is not retained yet",
+                metadata: ["image": "\(entry.offer.reference)", "reason": "\(reason.rawValue)", "detail": "\(error)"])
+        }
+    }
+
+    private func pull(_ entry: Entry) async throws {
+        var manifest: ResolvedManifest =
+            if let known = entry.resolved { known } else { try await access.resolve(entry.offer) }
+        entries[manifest.digest]?.resolved = manifest
+        manifest.request.searchesRepositories = entry.resolved == nil || entry.failures % 6 == 0
+        defer { opening[entry.offer.manifest] = nil }
+        try await access.open(manifest, name: entry.offer.reference) {
+            opening[entry.offer.manifest] = $0
+            tellPeers()
+        }
+    }
+
+    private func copyTrace(of image: Digest) async {
+        guard let entry = entries[image], entry.obstacle == nil, let wanted = entry.trace else { return }
+        let learner: TraceLearner = opener.replayer.learner
+        if wanted.peer != peers.own.name {
+            await toleratingAbsence("cannot copy a learned trace") {
+                await learner.copy(of: try await opener.resolver.storedManifest(image), from: wanted.peer)
+            }
+        }
+        let chunks: Int = await learner.storedChunks(of: image)
+        entries[image]?.offer.traceChunks = chunks
+        entries[image]?.trace?.attempts -= 1
+        entries[image]?.retryAt = .now + .seconds(1)
+        if let left = entries[image]?.trace, left.chunks <= chunks || left.attempts <= 0 { entries[image]?.trace = nil }
+    }
+
+    // MARK: - The ledger
+
+    /// Without a readable ledger, the images count as this node's own, and are offered as such.
+    func restore() async {
+        let found: Ledger? = await opener.dependencies.disk.run { [path] in
+            tolerating("cannot read the ledger of retention", mayBeMissing: true) {
+                try JSONDecoder().decode(
+                    Ledger.self, from: Data(File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64 << 20)))
+            }
+        }
+        saved = found ?? Ledger()
+        table.retained = Set(saved.retained)
+        for (hex, bits) in saved.claims { if let id = Digest(hex: hex) { claims[id] = bits } }
+        for offer in saved.images {
+            guard let repository = offer.repository, opener.peers.policy.policy(of: repository) != .none else {
+                continue
+            }
+            entries[offer.manifest] = Entry(
+                offer: offer, repository: repository, obstacle: nil, changedAt: nil, isVerified: true)
+        }
+    }
+
+    func save() async {
+        let ledger = Ledger(
+            images: offers.values.sorted { $0.manifest < $1.manifest }, retained: table.retained.sorted(),
+            claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value })
+        guard ledger != saved else { return }
+        await tolerating("cannot save the ledger of retention") { () async throws -> Void in
+            try await opener.dependencies.disk.run { [path] in
+                try Directory.replaceFile(path, Array(try JSONEncoder().encode(ledger)), mode: 0o600)
+            }
+            saved = ledger
+        }
+    }
+}

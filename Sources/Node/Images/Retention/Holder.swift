@@ -1,0 +1,329 @@
+import Catalogue
+import ChunkCore
+import Cluster
+import Concurrency
+import Fetching
+import Foundation
+import Gossip
+import LinuxSystem
+import RegistryClient
+import RetentionPlan
+import Settings
+
+/// The shell around `RetentionPlanner`: it reads this node's share from the gate, and carries out each plan.
+@ImageActor
+final class Holder {
+    /// A layer of an offered image that is open here.
+    private struct Layer {
+        let key: BlobKey
+        let description: RetentionOffer.Layer
+        var info: GateProtocol.BlobInfo
+        /// One bit for each segment whose chunks are all resident.
+        var complete: UInt64 = 0
+        var images: [Digest] = []
+    }
+
+    private static let planInterval: (least: Duration, most: Duration) = (.milliseconds(250), .seconds(2))
+    /// Limits of the work between two plans, each of which also measures the disk.
+    private static let round: (bytes: Int, time: Duration) = (256 << 20, .seconds(3))
+    private static let repairStep: Int = 32 << 20
+    private static let copyTimeout: Duration = .seconds(20)
+    private static let takeoverTimeout: Duration = .seconds(60)
+    /// Time after an offer in which the other holders' inventories may still change the plan.
+    private static let settlingTime: Duration = .seconds(5)
+    /// Time until peers are asked again for a layer of which they had nothing to give, unless it is offered again.
+    private static let retryInterval: Duration = .seconds(10)
+    /// A holder that has failed this often to open what others hold leaves its share to them.
+    private static let maxFailures: Int = 6
+
+    let budget: UInt64
+    let images: HeldImages
+    private(set) var usedBytes: UInt64 = 0
+    private(set) var inventory: Inventory?
+    private(set) var isHandedOver: Bool = false
+    var isDraining: Bool = false { didSet { images.changes.wake() } }
+    private let opener: ImageOpener
+    private let peers: RetentionPeers
+    private var layers: [WireID: Layer] = [:]
+    /// The part of `usedBytes` that is metadata.
+    private var overhead: UInt64 = 0
+    private var measuredAt: ContinuousClock.Instant = .now
+    private var others: [NodeName: (inventory: Inventory, requestedAt: Duration)] = [:]
+    /// When each layer last had nothing to copy.
+    private var exhaustedAt: [WireID: ContinuousClock.Instant] = [:]
+    private var table: ImageTable { opener.table }
+
+    nonisolated init(
+        _ opener: ImageOpener, _ challenge: OriginChallenge, _ peers: RetentionPeers, _ settings: AgentSettings
+    ) {
+        self.opener = opener
+        self.peers = peers
+        budget = settings.cluster.retainBytes
+        images = HeldImages(
+            RetentionOpener(opener: opener, challenge: challenge), peers,
+            path: settings.stateDirectory + "/agent/retention.json")
+    }
+
+    func answer(_ request: RetentionRequest, from peer: NodeName) -> RetentionReply {
+        for offer in request.offers { images.take(offer, from: peer) }
+        var reply = RetentionReply()
+        for image in request.images + request.offers.map(\.manifest) {
+            reply.states[image.hex] = images.obstacle(to: image)?.rawValue ?? RetentionReply.held
+        }
+        guard let all: Inventory = inventory else { return reply }
+        let part: Inventory? = request.layers.map {
+            Inventory(budget: all.budget, isDraining: all.isDraining, holdings: $0.compactMap { all[WireID($0)] })
+        }
+        reply.inventory = Data((part ?? all).encoded)
+        return reply
+    }
+
+    func receive(_ inventory: Inventory, from name: NodeName, requestedAt: Duration) {
+        if others[name]?.inventory != inventory { images.changes.wake() }
+        others[name] = (inventory, requestedAt)
+    }
+
+    /// Runs until it is cancelled.
+    func run() async {
+        let restored: [WireID] = images.offers.values.flatMap(\.ids)
+        var known: (own: NodeRecord, planner: RetentionPlanner)?
+        while !Task.isCancelled {
+            let seen: UInt64 = images.changes.generation
+            let own: NodeRecord = peers.own
+            // The name and the zone may become known after the start.
+            var planner: RetentionPlanner =
+                known.flatMap { $0.own.name == own.name && $0.own.zone == own.zone ? $0.planner : nil }
+                ?? RetentionPlanner(name: own.name, zone: own.zone, restored: restored, now: peers.now)
+            var hasCopied: Bool = false
+            if await toleratingAbsence("cannot read the retained data", { try await self.isMeasured() }) == true {
+                hasCopied = await step(&planner)
+            }
+            known = (own, planner)
+            if hasCopied { continue }
+            // If it is cancelled, the loop ends.
+            try? await Task.sleep(for: Self.planInterval.least)
+            await images.changes.wait(after: seen, atMost: Self.planInterval.most)
+        }
+        await images.stop()
+    }
+
+    /// Makes one plan, and carries out its beginning. Returns whether the share has grown.
+    private func step(_ planner: inout RetentionPlanner) async -> Bool {
+        let start: ContinuousClock.Instant = .now
+        let room: UInt64 = await opener.space.roomForRetention()
+        let members: [NodeRecord] = peers.holders()
+        planner.setMembers(members.compactMap(RetentionHolder.init), now: peers.now)
+        others = others.filter { name, _ in members.contains { $0.name == name } }
+        for (name, other) in others { planner.receive(other.inventory, from: name, requestedAt: other.requestedAt) }
+        let usable: UInt64 = min(budget, usedBytes + room)
+        let actions: RetentionActions = await Self.plan(
+            &planner, holdings(planner), images.offers.values.map(\.ids), budget: usable - min(usable, overhead),
+            isDraining: isDraining, now: peers.now)
+        inventory = planner.inventory
+        isHandedOver = actions.isHandedOver
+        chooseImages(actions, planner)
+        await images.update(hasRoom: room > 0 && !isDraining)
+        let hasCopied: Bool = await copy(actions.downloads, within: usable - min(usable, usedBytes), &planner)
+        settle(actions, plannedAt: start)
+        await images.save()
+        return hasCopied
+    }
+
+    /// It runs outside the actor, on which mounts depend.
+    private nonisolated static func plan(
+        _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [[WireID]], budget: UInt64,
+        isDraining: Bool, now: Duration
+    ) async -> RetentionActions {
+        planner.plan(holdings: holdings, images: images, budget: budget, isDraining: isDraining, now: now)
+    }
+
+    // MARK: - The share on disk
+
+    /// Updates `layers` and `usedBytes`. False until the gate's images have been taken over.
+    private func isMeasured() async throws -> Bool {
+        let gate: GateClient = opener.dependencies.gate
+        guard table.isComplete, let connection = gate.current else { return false }
+        let open: [Digest] = Array(images.offers.keys)
+        let listed: [Digest: GateProtocol.ImageInfo] = try await gate.list().reduce(into: [:]) { $0[$1.manifest] = $1 }
+        var found: [WireID: Layer] = [:]
+        var isPartial: Bool = false
+        for info in open.compactMap({ listed[$0] }) {
+            let keys: [BlobKey] = table.states[info.manifest]?.keys ?? []
+            if keys.isEmpty { isPartial = true }
+            for (key, blob) in zip(keys, info.blobs) where key.blob == blob.digest && blob.chunkCount > 0 {
+                let description = RetentionOffer.Layer(key, blob)
+                found[WireID(description.id), default: Layer(key: key, description: description, info: blob)].images
+                    .append(info.manifest)
+            }
+        }
+        // An image that cannot be taken over must not stop all others.
+        if !isPartial { measuredAt = .now }
+        guard !isPartial || measuredAt + Self.takeoverTimeout < .now else { return false }
+        for (id, layer) in found where layer.info.residentCount > 0 {
+            if let old = layers[id], old.info == layer.info {
+                found[id]?.complete = old.complete
+            } else {
+                let bits: [UInt8] = try await gate.residency(layer.info.handle, on: connection)
+                found[id]?.complete = layer.description.segments.complete(in: bits)
+            }
+        }
+        guard table.isComplete, gate.current === connection else { return false }
+        layers = found
+        images.claims = images.claims.filter { found[WireID($0.key)] != nil }
+        exhaustedAt = exhaustedAt.filter { found[$0.key] != nil }
+        overhead = table.retained.reduce(0) { $0 + (listed[$1]?.bootstrapSize ?? 0) }
+        usedBytes = overhead
+        for layer in found.values {
+            let segments = UInt64(layer.description.segments.count)
+            let claimed: UInt64 =
+                layer.info.rawSize * UInt64(images.claims[layer.description.id, default: 0].nonzeroBitCount) / segments
+            guard table.states.images(with: layer.key).allSatisfy(table.retained.contains) else {
+                usedBytes += min(claimed, layer.info.residentBytes)
+                continue
+            }
+            usedBytes += layer.info.residentBytes
+            // An image of this node may have left more than the share, and the gate cannot drop a part of a layer.
+            if layer.complete != 0 { images.claims[layer.description.id, default: 0] |= layer.complete }
+        }
+        return true
+    }
+
+    private func holdings(_ planner: RetentionPlanner) -> [Holding] {
+        var all: [WireID: Holding] = [:]
+        for entry in images.entries.values.sorted(by: {
+            ($0.offer.lastUsed, $0.repository) < ($1.offer.lastUsed, $1.repository)
+        }) {
+            let isRefused: Bool =
+                entry.obstacle == .unauthorized || entry.obstacle == .unshared
+                || entry.failures >= Self.maxFailures && entry.offer.ids.allSatisfy(planner.isHeldElsewhere)
+            // An image that may never be opened must displace nothing.
+            guard isRefused || entry.isVerified else { continue }
+            for layer in entry.offer.layers {
+                let id = WireID(layer.id)
+                if isRefused, all[id] != nil { continue }
+                let held: UInt64 = isRefused ? 0 : images.claims[layer.id, default: 0] & (layers[id]?.complete ?? 0)
+                all[id] = Holding(
+                    layer: RetainedLayer(
+                        id: id, repository: RetainedLayer.repository(named: entry.repository), bytes: layer.bytes,
+                        segmentCount: layer.segments.count, lastUsed: entry.offer.lastUsed),
+                    held: SegmentSet((0..<layer.segments.count).filter { held >> $0 & 1 == 1 }), isRefused: isRefused)
+            }
+        }
+        return Array(all.values)
+    }
+
+    // MARK: - Carrying out a plan
+
+    /// Marks the images to evict, and the evicted ones to open again. The gate drops a layer with its last image.
+    private func chooseImages(_ actions: RetentionActions, _ planner: RetentionPlanner) {
+        let evicted = Set(actions.evict)
+        let wanted = Set(actions.downloads.map(\.layer))
+        let repairable = Set(actions.downloads.filter(\.isRepair).map(\.layer))
+        for (image, entry) in images.entries {
+            let ids: [WireID] = entry.offer.ids
+            let isUsed: Bool = .now < entry.usedAt + HeldImages.lifetime
+            if entry.obstacle == .noSpace,
+                ids.contains(where: { layers[$0] == nil && (isUsed ? wanted : repairable).contains($0) })
+            {
+                images.entries[image]?.obstacle = .copying
+            }
+            guard entry.obstacle == nil else { continue }
+            let own: [WireID] = ids.filter { layers[$0]?.images == [image] }
+            // Others have evicted it, and this node has only its metadata.
+            let isEmpty: Bool =
+                !isUsed && entry.changedAt == nil && !own.isEmpty
+                && own.allSatisfy { layers[$0]?.info.residentCount == 0 && !planner.isHeldElsewhere($0) }
+            let held: [WireID] = ids.filter { inventory?[$0]?.held.isEmpty == false }
+            let isSurplus: Bool = !held.isEmpty && held.allSatisfy(actions.surplus.contains)
+            if isEmpty || isSurplus || !evicted.isDisjoint(with: ids) { images.entries[image]?.obstacle = .noSpace }
+        }
+        // The plan does not see metadata and partial segments as something to evict.
+        if usedBytes > budget, evicted.isEmpty, let oldest = images.offers.values.min(by: { $0.lastUsed < $1.lastUsed })
+        {
+            images.entries[oldest.manifest]?.obstacle = .noSpace
+        }
+    }
+
+    private func copy(_ downloads: [RetentionActions.Download], within room: UInt64, _ planner: inout RetentionPlanner)
+        async -> Bool
+    {
+        let end: ContinuousClock.Instant = .now + Self.round.time
+        var left: Int = min(Self.round.bytes, Int(clamping: room))
+        var byLayer: [WireID: [RetentionActions.Download]] = Dictionary(grouping: downloads, by: \.layer)
+        var hasCopied: Bool = false
+        for id in downloads.map(\.layer) where .now < end && !Task.isCancelled {
+            guard let wanted = byLayer.removeValue(forKey: id), let layer = layers[id] else { continue }
+            let entries: [HeldImages.Entry] = layer.images.compactMap { images.entries[$0] }.filter {
+                $0.obstacle == nil
+            }
+            let start: ContinuousClock.Instant = .now
+            let pause: Duration = entries.contains { $0.changedAt != nil } ? .seconds(1) : Self.retryInterval
+            guard !entries.isEmpty, exhaustedAt[id].map({ $0 + pause < start }) ?? true else { continue }
+            let claims: UInt64 = images.claims[layer.description.id, default: 0]
+            let new: UInt64 = wanted.reduce(0) { $0 | 1 << $1.segment } & ~claims
+            images.claims[layer.description.id] = claims | new
+            let bytes: Int = await copy(wanted, of: layer, users: entries.flatMap(\.sources), limit: left, &planner)
+            left -= min(left, bytes)
+            let hasGrown: Bool = bytes > 0 || new & layer.complete != 0
+            exhaustedAt[id] = hasGrown ? nil : start
+            if hasGrown { hasCopied = true }
+            if hasCopied, left < Limits.maxChunkSize { break }
+        }
+        return hasCopied
+    }
+
+    /// Copies what peers have of these segments, and returns its size.
+    private func copy(
+        _ wanted: [RetentionActions.Download], of layer: Layer, users: [NodeName], limit: Int,
+        _ planner: inout RetentionPlanner
+    ) async -> Int {
+        let segments: RetentionSegments = layer.description.segments
+        let sources: Set<NodeName> = Set(users.suffix(4) + wanted.prefix(2).flatMap(\.sources)).subtracting([
+            peers.own.name
+        ])
+        let repairs = Set(wanted.filter(\.isRepair).map(\.segment))
+        var runs: [Range<Int>] = []
+        var bytes: (all: Int, repair: Int) = (0, 0)
+        for (chunk, size) in await peers.available(
+            wanted.flatMap { segments.chunks(of: $0.segment) }, of: layer.key, on: Array(sources))
+        {
+            guard bytes.all + size <= limit, bytes.repair < Self.repairStep else { break }
+            bytes.all += size
+            if repairs.contains(segments.segment(of: chunk)) { bytes.repair += size }
+            let first: Int = runs.last?.upperBound == chunk ? runs.removeLast().lowerBound : chunk
+            runs.append(first..<chunk + 1)
+        }
+        guard !runs.isEmpty else { return 0 }
+        // A cancellation also ends the copy.
+        if bytes.repair > 0 { try? await Task.sleep(for: planner.repairDelay(bytes: bytes.repair, now: peers.now)) }
+        let download: UInt64 = opener.space.downloads.begin([layer.description.id: UInt64(bytes.all)], isPreheat: true)
+        defer {
+            opener.space.downloads.end(download)
+            peers.announce(layer.key)
+        }
+        // Readers can hold the job up for any time, and the plan must not become stale. The next one continues it.
+        let outcome: BulkJob.Outcome? = try? await withTimeout(Self.copyTimeout) {
+            [queue = opener.dependencies.fetchQueue, runs] in
+            await queue.retain(runs.map { .init(layer.key, $0) })
+        }
+        return outcome.map { Int($0.rawBytes) } ?? bytes.all
+    }
+
+    /// Notes the images for which nothing more can be done.
+    private func settle(_ actions: RetentionActions, plannedAt: ContinuousClock.Instant) {
+        var inventories: [NodeName: Inventory] = others.mapValues(\.inventory)
+        inventories[peers.own.name] = inventory
+        let census = RetentionCensus(inventories)
+        let wanted = Set(actions.downloads.map(\.layer))
+        for (image, entry) in images.entries where entry.obstacle == nil {
+            guard let changedAt = entry.changedAt else { continue }
+            let pending: [WireID] = entry.offer.ids.filter(wanted.contains)
+            images.entries[image]?.isSettled = pending.isEmpty && census.status(ofAll: entry.offer.ids).isSettled
+            if changedAt + Self.settlingTime < plannedAt,
+                pending.allSatisfy({ exhaustedAt[$0].map { $0 > changedAt } == true })
+            {
+                images.entries[image]?.changedAt = nil
+            }
+        }
+    }
+}

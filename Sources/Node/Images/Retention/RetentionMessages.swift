@@ -1,0 +1,105 @@
+import Catalogue
+import ChunkCore
+import Cluster
+import Foundation
+import Integrity
+import OCISpec
+import RetentionPlan
+
+/// An image that a node asks a holder to keep: docs/internals/formats/holders.md, "Offers".
+struct RetentionOffer: Codable, Equatable, Sendable {
+    struct Layer: Codable, Equatable, Sendable {
+        let id: Digest
+        let bytes: UInt64
+        let chunks: UInt32
+
+        init(_ key: BlobKey, _ info: GateProtocol.BlobInfo) {
+            id = SHA256.hash(Array("chunkd retained layer 1\0".utf8) + key.blob.rawBytes + key.index.rawBytes)
+            bytes = info.rawSize
+            chunks = info.chunkCount
+        }
+
+        var segments: RetentionSegments { RetentionSegments(chunkCount: Int(chunks), rawSize: bytes) }
+    }
+
+    let manifest: Digest
+    /// Pinned by a digest.
+    var reference: String
+    /// Unix seconds.
+    var lastUsed: UInt64
+    var layers: [Layer]
+    var traceChunks: Int = 0
+    /// It changes while the sender downloads the image.
+    var residentChunks: UInt64 = 0
+
+    var ids: [WireID] { layers.map { WireID($0.id) } }
+
+    /// Nil if the offer is invalid.
+    var repository: String? {
+        guard reference.utf8.count <= 8192, let parsed = try? Reference(reference), parsed.digest != nil,
+            (1...Inventory.maxLayers).contains(layers.count),
+            layers.allSatisfy({ (1...RetainedLayer.maxBytes).contains($0.bytes) })
+        else { return nil }
+        return parsed.name
+    }
+}
+
+struct RetentionRequest: Codable, Sendable {
+    static let maxImages: Int = 64
+
+    /// The offers that have changed, or are due for renewal.
+    var offers: [RetentionOffer] = []
+    /// Earlier offers whose state is wanted.
+    var images: [Digest] = []
+    /// The part of the inventory that is wanted; nil for all.
+    var layers: [Digest]?
+}
+
+struct RetentionReply: Codable, Sendable {
+    /// By manifest digest, in hex: `held`, or a `RetentionProgress.Reason`.
+    var states: [String: String] = [:]
+    /// Nil until the holder has read its disk.
+    var inventory: Data?
+
+    /// The state of an image of which the holder has all of its share that is available.
+    static let held: String = "held"
+}
+
+/// How much of an image the holders have.
+package struct RetentionProgress: Equatable, Sendable {
+    package enum Reason: String, CaseIterable, Codable, Sendable {
+        case noHolders = "no_holders"
+        case unshared, unauthorized
+        case noIndex = "no_index"
+        case noSpace = "no_space"
+        /// A registry or a holder has failed.
+        case unavailable
+        case copying
+        /// The rest of the image is on no node.
+        case incomplete
+    }
+
+    package var doneBytes: UInt64 = 0
+    package var totalBytes: UInt64 = 0
+    /// Of the rarest segment.
+    package var copies: Int = 0
+    package var wantedCopies: Int = 0
+    /// Nil when it is retained, and no more copies are to come.
+    package var reason: Reason?
+}
+
+package struct RetentionSummary: Sendable {
+    /// 0 unless this node is a holder.
+    package let budgetBytes: UInt64
+    package let usedBytes: UInt64
+    /// The images on this node, by manifest.
+    package let images: [Digest: RetentionProgress]
+}
+
+extension ImageTable {
+    /// The blobs of an image that have data. Empty until the image has been taken over.
+    func retainableBlobs(of image: Digest) -> [(key: BlobKey, layer: RetentionOffer.Layer)] {
+        guard let state = states[image], !state.isUnserved else { return [] }
+        return zip(state.keys, state.info.blobs).filter { $1.chunkCount > 0 }.map { ($0, RetentionOffer.Layer($0, $1)) }
+    }
+}

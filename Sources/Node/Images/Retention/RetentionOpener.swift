@@ -1,0 +1,61 @@
+import Catalogue
+import ChunkCore
+import Cluster
+import FetchScheduling
+import Fetching
+import LinuxSystem
+import OCISpec
+import RegistryClient
+
+/// Opens an offered image without its data: docs/internals/formats/holders.md, "Access".
+@ImageActor
+struct RetentionOpener {
+    let opener: ImageOpener
+    let challenge: OriginChallenge
+
+    /// The manifest, as its registry gives it to this node's own credentials.
+    func resolve(_ offer: RetentionOffer) async throws -> ResolvedManifest {
+        var manifest: ResolvedManifest = try await opener.resolver.loader.fetchManifest(try Reference(offer.reference))
+        guard manifest.digest == offer.manifest else {
+            throw RegistryError(.notFound, "\(offer.reference) is another image")
+        }
+        // A registry may show manifests to clients that cannot download. Each file of a model has its own proof.
+        if !manifest.isModel, await opener.peers.sharing(of: manifest)?.key != nil,
+            let largest = manifest.document.layers.max(by: { $0.size < $1.size })
+        {
+            try await opener.dependencies.registry.proveAccess(to: largest, of: manifest.request.reference)
+        }
+        manifest.request.priority = .preheat
+        manifest.request.isRetention = true
+        manifest.request.provenFiles = Monitor([:])
+        return manifest
+    }
+
+    /// - Parameter willShare: gets its blobs before peers can ask for them.
+    func open(_ manifest: ResolvedManifest, name: String, willShare: ([BlobKey]) -> Void) async throws {
+        try await opener.space.keepingLayers(of: manifest) {
+            let pulled: ResolvedManifest = try await opener.pull(await opener.resolver.loader.located(manifest))
+            let foreign = Set(pulled.keys.filter { isPrivate($0, outside: pulled.request.reference.name) })
+            if !foreign.isEmpty { _ = try await challenge.check(pulled, only: foreign) }
+            willShare(pulled.keys)
+            // The node may have pulled it meanwhile.
+            if opener.table.states[manifest.digest] == nil {
+                _ = try await opener.open(pulled, name: name, mount: false)
+            }
+        }
+    }
+
+    /// Whether this node has a blob only for private images of other repositories. Any manifest can list its digest.
+    private func isPrivate(_ blob: BlobKey, outside repository: String) -> Bool {
+        let users: [ImageTable.State] = opener.table.states.images(with: blob).compactMap { opener.table.states[$0] }
+        return !users.isEmpty && !users.contains { $0.isPublic || $0.repository?.name == repository }
+    }
+
+    nonisolated static func reason(for error: any Error) -> RetentionProgress.Reason {
+        if error is PullRequest.NotLazy { return .noIndex }
+        return switch (error as? RegistryError)?.code {
+        case .unauthorized?, .notFound?, .credentials?, .digestMismatch?: .unauthorized
+        default: .unavailable
+        }
+    }
+}

@@ -1,0 +1,232 @@
+import ChunkCore
+import Cluster
+import Concurrency
+import Foundation
+import Gossip
+import LinuxSystem
+import RetentionPlan
+import Settings
+import Synchronization
+
+/// Offers this node's images to the cluster's holders, and follows their progress: docs/internals/formats/holders.md.
+@ImageActor
+package final class RetentionService {
+    private static let tick: Duration = .seconds(1)
+    private static let answerTimeout: Duration = .seconds(5)
+    /// Intervals between requests to a holder while nothing is being copied.
+    private static let idleInterval: (holder: Duration, other: Duration) = (.seconds(10), .seconds(30))
+    /// A drain stops waiting after this time without progress.
+    private static let stallTimeout: Duration = .seconds(120)
+
+    /// Nil without a budget.
+    let holder: Holder?
+    private let cluster: ClusterNode
+    private let used: UsedImages
+    private var hasHolders: Bool = false
+    private var offers: [Digest: RetentionOffer] = [:]
+    private var contacts: [NodeName: HolderContact] = [:]
+    /// What this node has offered to itself, and when.
+    private var ownContact = HolderContact(boot: 0)
+    private var statuses: [Digest: RetentionProgress] = [:]
+    /// The callers that wait for answers.
+    private var waiters: Int = 0
+
+    nonisolated init(
+        _ opener: ImageOpener, _ challenge: OriginChallenge, _ cluster: ClusterNode, _ settings: AgentSettings
+    ) {
+        self.cluster = cluster
+        used = UsedImages(opener)
+        holder = settings.cluster.retainBytes > 0 ? Holder(opener, challenge, cluster.retention, settings) : nil
+    }
+
+    /// Call it before anything is evicted or served.
+    package func restore() async {
+        await holder?.images.restore()
+        cluster.retention.handler.withLock { [weak holder] handler in
+            handler = { [weak holder] bytes, peer in
+                guard let request = try? JSONDecoder().decode(RetentionRequest.self, from: Data(bytes)),
+                    request.offers.count <= RetentionRequest.maxImages, request.images.count <= HeldImages.maxImages,
+                    let reply: RetentionReply = await holder?.answer(request, from: peer)
+                else { return nil }
+                return tolerating("cannot answer an offer") { Array(try JSONEncoder().encode(reply)) }
+            }
+        }
+    }
+
+    /// Runs until it is cancelled.
+    package func run() async {
+        async let holding: Void? = holder?.run()
+        repeat { await update() } while (try? await Task.sleep(for: Self.tick * (hasHolders ? 1 : 2))) != nil
+        await holding
+    }
+
+    /// Counts an image on this node as used now, and briefly waits for the holders' answers.
+    package func request(_ image: Digest) async {
+        await update()
+        used.noteUse(of: image)
+        if let held = holder?.images, var offer = held.entries[image]?.offer {
+            offer.lastUsed = UInt64(max(0, WallClock.seconds))
+            held.take(offer, from: cluster.own)
+        }
+        await awaitAnswers()
+    }
+
+    /// Replaces the holders' last answers, which may be outdated.
+    private func awaitAnswers() async {
+        let start: Duration = cluster.retention.now
+        waiters += 1
+        defer { waiters -= 1 }
+        repeat {
+            let areAllNew: Bool = contacts.values.allSatisfy { $0.askedAt ?? .zero >= start }
+            await update()
+            if areAllNew || offers.isEmpty || cluster.retention.now > start + Self.answerTimeout { return }
+        } while (try? await Task.sleep(for: Self.tick / 4)) != nil
+    }
+
+    package func progress(of image: Digest) -> RetentionProgress {
+        if !hasHolders { return RetentionProgress(reason: .noHolders) }
+        return statuses[image] ?? RetentionProgress(reason: .copying)
+    }
+
+    /// Nil without holders.
+    package func summary() -> RetentionSummary? {
+        guard hasHolders else { return nil }
+        return RetentionSummary(budgetBytes: holder?.budget ?? 0, usedBytes: holder?.usedBytes ?? 0, images: statuses)
+    }
+
+    /// Waits until other holders have what this node has, or make no progress.
+    /// - Returns: the number of shared images without a complete copy; nil without holders.
+    package func drain(progress report: PullProgress) async throws -> Int? {
+        waiters += 1
+        holder?.isDraining = true
+        defer {
+            waiters -= 1
+            if Task.isCancelled { holder?.isDraining = false }
+        }
+        var deadline: ContinuousClock.Instant = .now + Self.stallTimeout
+        var most: Int = 0
+        await awaitAnswers()
+        while true {
+            await update()
+            guard hasHolders else { return nil }
+            let all: [RetentionProgress] = offers.keys.map(progress)
+            report(all.reduce(0) { $0 + $1.doneBytes }, all.reduce(0) { $0 + $1.totalBytes })
+            let ids = Set(offers.values.flatMap(\.ids))
+            let held: Int = contacts.values.flatMap { $0.inventory?.value.holdings ?? [] }
+                .reduce(0) { $0 + (ids.contains($1.layer.id) ? $1.held.count : 0) }
+            if held > most { deadline = .now + Self.stallTimeout }
+            most = max(most, held)
+            let isWaiting: Bool =
+                holder?.isHandedOver == false || all.contains { $0.reason == .copying || $0.reason == .noIndex }
+            if !isWaiting || contacts.isEmpty || .now >= deadline {
+                return contacts.isEmpty ? all.count : all.count { $0.copies == 0 }
+            }
+            try await Task.sleep(for: Self.tick / 2)
+        }
+    }
+
+    private func update() async {
+        let holders: [NodeRecord] = cluster.retention.holders()
+        hasHolders = !holders.isEmpty
+        contacts = holders.filter { $0.name != cluster.own }.reduce(into: [:]) { all, record in
+            all[record.name] =
+                contacts[record.name].flatMap { $0.boot == record.boot ? $0 : nil } ?? HolderContact(boot: record.boot)
+        }
+        guard hasHolders else { return }
+        await used.update(retained: Set(statuses.filter { $1.reason == nil }.keys))
+        let now: Duration = cluster.retention.now
+        if let holder {
+            let request: RetentionRequest = ownContact.request(
+                for: Self.newest(used.offers), wantsAllLayers: true, now: now)
+            ownContact.note(RetentionReply(), to: request, sentAt: now)
+            for offer in request.offers { holder.images.take(offer, from: cluster.own) }
+        }
+        let newest: [RetentionOffer] = Self.newest(used.offers.merging(holder?.images.offers ?? [:]) { own, _ in own })
+        offers = newest.reduce(into: [:]) { $0[$1.manifest] = $1 }
+        await updateStatuses()
+        guard holder != nil || !offers.isEmpty else { return }
+        // Even if all nodes pull at once, a holder gets about 100 requests per second.
+        let least: Duration = max(Self.tick / 2, holder == nil ? .milliseconds(10) * cluster.memberCount : .zero)
+        let idle: Duration = max(least, holder == nil ? Self.idleInterval.other : Self.idleInterval.holder)
+        let isBusy: Bool = waiters > 0 || statuses.values.contains { $0.reason == .copying }
+        let interval: Duration =
+            isBusy ? least : statuses.values.contains { $0.reason == .noIndex } ? max(least, .seconds(5)) : idle
+        for (name, contact) in contacts where !contact.isAsking {
+            let request: RetentionRequest = contact.request(for: newest, wantsAllLayers: holder != nil, now: now)
+            let isUrgent: Bool = !request.offers.isEmpty || contact.inventory == nil
+            if let last = contact.askedAt, now < last + (isUrgent ? least : interval) { continue }
+            contacts[name]?.isAsking = true
+            Task {
+                let reply: RetentionReply? = await send(request, to: name)
+                guard contacts[name]?.boot == contact.boot else { return }
+                contacts[name]?.note(reply, to: request, sentAt: now)
+                if let found = contacts[name]?.inventory, found.requestedAt == now {
+                    holder?.receive(found.value, from: name, requestedAt: now)
+                }
+            }
+        }
+    }
+
+    private static func newest(_ offers: [Digest: RetentionOffer]) -> [RetentionOffer] {
+        Array(
+            offers.values.sorted { ($0.lastUsed, $0.manifest) > ($1.lastUsed, $1.manifest) }.prefix(
+                HeldImages.maxImages))
+    }
+
+    private nonisolated func send(_ request: RetentionRequest, to holder: NodeName) async -> RetentionReply? {
+        await tolerating("cannot exchange offers with a holder") {
+            try await cluster.retention.send(Array(JSONEncoder().encode(request)), to: holder)
+                .map { try JSONDecoder().decode(RetentionReply.self, from: Data($0)) }
+        }
+    }
+
+    private func updateStatuses() async {
+        var inventories: [NodeName: Inventory] = contacts.compactMapValues { $0.inventory?.value }
+        let own: Holder? = holder?.isDraining == false ? holder : nil
+        inventories[cluster.own] = own?.inventory
+        let images: [(RetentionOffer, [RetentionProgress.Reason?])] = offers.values.map { offer in
+            (
+                offer,
+                contacts.values.map { $0.obstacle(to: offer) }
+                    + (own.map { [$0.images.obstacle(to: offer.manifest)] } ?? [])
+            )
+        }
+        statuses = await Self.statuses(of: images, inventories)
+        for image in used.unshared { statuses[image] = RetentionProgress(reason: .unshared) }
+    }
+
+    private nonisolated static func statuses(
+        of images: [(RetentionOffer, [RetentionProgress.Reason?])], _ inventories: [NodeName: Inventory]
+    ) async -> [Digest: RetentionProgress] {
+        let census = RetentionCensus(inventories)
+        return images.reduce(into: [:]) {
+            $0[$1.0.manifest] = RetentionProgress($1.0, census.status(ofAll: $1.0.ids), obstacles: $1.1)
+        }
+    }
+}
+
+extension RetentionProgress {
+    /// - Parameter obstacles: one for each holder.
+    init(_ offer: RetentionOffer, _ status: RetentionStatus, obstacles: [Reason?]) {
+        let total: UInt64 = offer.layers.reduce(0) { $0 + $1.bytes }
+        self.init(
+            doneBytes: min(total, status.retainedBytes), totalBytes: total, copies: status.copies,
+            wantedCopies: status.wantedCopies)
+        let isComplete: Bool = offer.residentChunks >= offer.layers.reduce(0) { $0 + UInt64($1.chunks) }
+        if obstacles.contains(.copying) {
+            reason = .copying
+        } else if !obstacles.contains(nil) {
+            // Its layers may be held for other images, which gives no access to them.
+            copies = 0
+            reason =
+                [.noIndex, .noSpace, .unavailable, .unauthorized, .unshared].first { obstacles.contains($0) }
+                ?? .noHolders
+        } else if status.isSettled {
+            reason = copies > 0 ? nil : status.reason == .accessDenied ? .unauthorized : .noSpace
+        } else if isComplete || obstacles.contains(.noIndex) {
+            reason = .copying
+        } else {
+            reason = copies > 0 ? nil : .incomplete
+        }
+    }
+}

@@ -1,0 +1,87 @@
+import Catalogue
+import ChunkCore
+import Cluster
+import Fetching
+import LinuxSystem
+import OCISpec
+
+/// Describes the images that this node uses, as offers to holders.
+@ImageActor
+final class UsedImages {
+    private struct Use {
+        var offer: RetentionOffer
+        var keys: [BlobKey] = []
+        var isMounted: Bool
+        /// Its trace may grow until then.
+        var learnsUntil: ContinuousClock.Instant = .now + .seconds(720)
+    }
+
+    /// Mounted images count as used at the start of each such period, in seconds, so that they do not displace each other.
+    private static let period: UInt64 = 3600
+
+    private let opener: ImageOpener
+    private var uses: [Digest: Use] = [:]
+    private(set) var unshared: Set<Digest> = []
+
+    nonisolated init(_ opener: ImageOpener) { self.opener = opener }
+
+    var offers: [Digest: RetentionOffer] { uses.mapValues(\.offer).filter { !$1.layers.isEmpty } }
+
+    func noteUse(of image: Digest) { uses[image]?.offer.lastUsed = UInt64(max(0, WallClock.seconds)) }
+
+    /// - Parameter retained: images of which the holders need no more chunks.
+    func update(retained: Set<Digest>) async {
+        let table: ImageTable = opener.table
+        guard table.isComplete,
+            let all = await toleratingAbsence(
+                "cannot list chunkgate's images", { try await opener.dependencies.gate.list() })
+        else { return }
+        uses = uses.filter { table.states[$0.key] != nil && !table.retained.contains($0.key) }
+        unshared = unshared.filter { table.states[$0] != nil }
+        for info in all where !table.retained.contains(info.manifest) && !unshared.contains(info.manifest) {
+            let image: Digest = info.manifest
+            if uses[image] == nil, let offer = await describe(image) {
+                uses[image] = Use(offer: offer, isMounted: info.mounted)
+            }
+            guard var use: Use = uses[image], let keys: [BlobKey] = table.states[image]?.keys, !keys.isEmpty else {
+                continue
+            }
+            let now = UInt64(max(0, WallClock.seconds))
+            if use.isMounted != info.mounted {
+                use = Use(offer: use.offer, isMounted: info.mounted)
+                use.offer.lastUsed = now
+            }
+            if info.mounted { use.offer.lastUsed = max(use.offer.lastUsed, now - now % Self.period) }
+            let isChanged: Bool = use.keys != keys
+            if isChanged { use.offer.layers = table.retainableBlobs(of: image).map(\.layer) }
+            use.keys = keys
+            if !retained.contains(image) {
+                use.offer.residentChunks = info.blobs.reduce(0) { $0 + UInt64($1.residentCount) }
+            }
+            uses[image] = use
+            guard isChanged || .now < use.learnsUntil else { continue }
+            let chunks: Int = await opener.replayer.learner.storedChunks(of: image)
+            uses[image]?.offer.traceChunks = chunks
+        }
+    }
+
+    /// Nil while the image is being opened, and if it is not shared.
+    private func describe(_ image: Digest) async -> RetentionOffer? {
+        guard let origin: Reference = opener.table.states[image]?.repository,
+            let record: CatalogueImage = await opener.recorder.attempt({ try await $0.image(image) }) ?? nil
+        else { return nil }
+        guard opener.peers.policy.policy(of: origin.name) != .none else {
+            unshared.insert(image)
+            return nil
+        }
+        // A generated manifest can only be requested by what it was generated from.
+        let generated: [Reference] = record.references.compactMap { try? Reference($0) }
+            .filter { $0.name == origin.name && $0.digest != nil && ($0.isHub || $0.selection != .all) }
+        let reference: Reference =
+            generated.first { $0.tag.map { HubRevision.isGitID($0) } == true } ?? generated.first
+            ?? origin.byDigest(image)
+        return RetentionOffer(
+            manifest: image, reference: reference.canonical,
+            lastUsed: UInt64(max(0, min(record.lastUsed, WallClock.seconds))), layers: [])
+    }
+}

@@ -1,0 +1,202 @@
+import ChunkCore
+import ControlAPI
+import Foundation
+import Gossip
+import OCISpec
+import PeerNetwork
+import PeerTestSupport
+import Settings
+import TestSupport
+import Testing
+
+@testable import Agent
+@testable import Cluster
+@testable import Fetching
+@testable import Images
+
+@Suite struct RetentionSegmentTests {
+    @Test(arguments: [1, 2, 37, 63, 64, 65, 300, 2_049])
+    func aContentRecordShowsExactlyWhichSegmentANodeHas(chunks: Int) {
+        let segments = RetentionSegments(chunkCount: chunks, rawSize: UInt64(chunks) << 20)
+        #expect((0..<segments.count).flatMap(segments.chunks) == Array(0..<chunks))
+        for segment in Set([0, segments.count / 2, segments.count - 1]) {
+            var bits = [UInt8](repeating: 0, count: (chunks + 7) / 8)
+            for chunk in segments.chunks(of: segment) { bits[chunk / 8] |= 1 << (chunk % 8) }
+            let record = ContentRecord(residency: bits, chunkCount: chunks)
+            let expected: [Double] = (0..<chunks).map { segments.segment(of: $0) == segment ? 1 : 0 }
+            #expect((0..<chunks).map { record.probability(ofChunk: $0, of: chunks) } == expected)
+            #expect(segments.complete(in: bits) == UInt64(1) << segment)
+        }
+    }
+}
+
+/// Several agents in one cluster, each with a gate in memory, and one real registry.
+@Suite(.timeLimit(.minutes(5))) struct HolderTests {
+    private struct Node {
+        let gate: FakeGate
+        let agent: AgentRuntime
+        let retention: RetentionService
+    }
+
+    private let origin: AgentFixture
+    private let image: TestImage
+    private let authority: TestAuthority
+    private let seed: UInt16
+
+    init() async throws {
+        origin = try AgentFixture()
+        var random = SeededGenerator(seed: 70)
+        image = try await TestImage.push(
+            random.bytes(2 << 20), to: "\(origin.host)/test/app:1", compressed: false, chunkSize: 64 << 10,
+            host: origin.host)
+        authority = try await TestAuthority.make()
+        seed = try Ports.free()
+    }
+
+    /// Runs an agent that downloads only what is read. Node 0 is the seed and a holder, and keeps its state.
+    private func run(
+        node number: Int, budget: UInt64 = 0, unshared: Bool = false, _ body: (Node) async throws -> Void
+    ) async throws {
+        let fixture = number == 0 ? origin : try AgentFixture()
+        let files = try await authority.files("node-\(number)", force: true)
+        let port = number == 0 ? seed : try Ports.free()
+        var settings: AgentSettings = fixture.onlyWhatIsRead
+        settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
+        settings.cluster.advertise = "127.0.0.1:\(port)"
+        settings.cluster.seeds = "127.0.0.1:\(seed)"
+        settings.cluster.certFile = files.certificate
+        settings.cluster.keyFile = files.key
+        settings.cluster.caFile = files.bundle
+        settings.cluster.trustDomain = "\(authority.trustDomain)"
+        settings.cluster.retainBytes = budget
+        if unshared { settings.cluster.unsharedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
+        try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
+            let cluster = try #require(agent.cluster)
+            try #require(await Wait.eventually(.seconds(60)) { number == 0 || !cluster.isAlone })
+            try await body(Node(gate: fixture.gate, agent: agent, retention: try #require(agent.images.retention)))
+        }
+    }
+
+    private func read(_ chunks: Range<Int>, on node: Node) async throws {
+        _ = try await node.agent.service.mount(MountRequest(reference: image.reference))
+        let found = await off { [image] in node.gate.read(image.blob, image.range(chunks), within: .seconds(60)) }
+        #expect(found == .bytes(image.bytes(image.range(chunks))))
+    }
+
+    /// Returns the number of images that are not retained.
+    private func drain(_ node: Node) async throws -> UInt64? {
+        try await node.agent.service.drain(DrainRequest(hydrate: false)) { _ in }.unretainedImages
+    }
+
+    private func prefetch(_ image: TestImage, on node: Node) async throws {
+        _ = try await node.agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
+    }
+
+    private func registryChunks(of node: Node) async throws -> UInt64 {
+        try await node.agent.service.stat().sources.filter { $0.source.hasPrefix("registry") }.reduce(0) {
+            $0 + $1.chunks
+        }
+    }
+
+    @Test func theLastCopyOutlivesItsUserARestartAndItsFirstHolder() async throws {
+        try await run(node: 0, budget: 64 << 20) { holder in
+            try await run(node: 1) { worker in
+                try await read(0..<2, on: worker)
+                let learner = worker.agent.images.opener.replayer.learner
+                try #require(await Wait.eventually(.seconds(60)) { await learner.storedChunks(of: image.manifest) > 0 })
+                try await prefetch(image, on: worker)
+                #expect(try await drain(worker) == 0)
+            }
+            #expect(holder.gate.resident(image.blob) == image.chunkCount)
+            #expect(try await registryChunks(of: holder) == 0)
+        }
+        try await run(node: 0, budget: 64 << 20) { holder in
+            #expect(await holder.agent.images.table.retained == [image.manifest])
+            try await run(node: 2, budget: 64 << 20) { successor in
+                try #require(
+                    await Wait.eventually(.seconds(60)) { holder.agent.cluster?.retention.holders().count == 2 })
+                #expect(try await drain(holder) == 0)
+                #expect(successor.gate.resident(image.blob) == image.chunkCount)
+                #expect(try await registryChunks(of: successor) == 0)
+                #expect(successor.agent.cluster?.metadata.has(.learnedTrace, of: image.manifest) == true)
+                try await read(0..<1, on: successor)
+                #expect(await successor.agent.images.table.retained.isEmpty)
+            }
+        }
+    }
+
+    @Test func whatNoNodeHasIsNeverDownloaded() async throws {
+        try await run(node: 0, budget: 64 << 20) { holder in
+            try await run(node: 1) { worker in
+                try await read(3..<6, on: worker)
+                try #require(await Wait.eventually(.seconds(60)) { holder.gate.resident(image.blob) == 3 })
+                let key = try #require(await holder.agent.images.table.keys(of: [image.manifest]).first)
+                let outcome = await holder.agent.images.dependencies.fetchQueue.retain([.init(key, 10..<12)])
+                #expect(outcome.failed == 2)
+                try await read(20..<21, on: worker)
+                #expect(try await drain(worker) == 1)
+                #expect(await worker.retention.progress(of: image.manifest).reason == .incomplete)
+                #expect(holder.gate.resident(image.blob) == 4 && worker.gate.resident(image.blob) == 4)
+                #expect(try await registryChunks(of: holder) == 0)
+            }
+        }
+    }
+
+    @Test(arguments: [0, 1]) func anImageThatEitherNodeDoesNotShareIsNotRetained(node: Int) async throws {
+        try await run(node: 0, budget: 64 << 20, unshared: node == 0) { holder in
+            try await run(node: 1, unshared: node == 1) { worker in
+                try await prefetch(image, on: worker)
+                _ = try await drain(worker)
+                #expect(await worker.retention.progress(of: image.manifest).reason == .unshared)
+                #expect(try await holder.agent.gate.list().isEmpty)
+                #expect(await holder.retention.holder?.images.entries.count == 1 - node)
+            }
+        }
+    }
+
+    @Test func anImageThatItsRepositoryDoesNotGiveTheHolderIsNotRetained() async throws {
+        try await run(node: 0, budget: 64 << 20) { holder in
+            let held = try #require(await holder.retention.holder).images
+            let json = #"{"id": "\#(image.blob)", "bytes": 1024, "chunks": 1}"#
+            let offer = RetentionOffer(
+                manifest: image.manifest, reference: "\(origin.host)/other/app@\(image.manifest)", lastUsed: 1,
+                layers: [try JSONDecoder().decode(RetentionOffer.Layer.self, from: Data(json.utf8))])
+            await held.take(offer, from: try #require(NodeName("node-1")))
+            try #require(
+                await Wait.eventually(.seconds(60)) { await held.obstacle(to: image.manifest) == .unauthorized })
+            #expect(try await holder.agent.gate.list().isEmpty)
+        }
+    }
+
+    @Test func diskPressureEvictsRetainedImagesAtOnce() async throws {
+        try await run(node: 0, budget: 64 << 20) { holder in
+            try await run(node: 1) { worker in
+                try await prefetch(image, on: worker)
+                #expect(try await drain(worker) == 0)
+            }
+            let evictor = holder.agent.images.evictor
+            #expect(try await evictor.collect(.free(1), dryRun: true).count == 1)
+            try await prefetch(image, on: holder)
+            #expect(try await evictor.collect(.free(1), dryRun: true).isEmpty)
+        }
+    }
+
+    @Test func aNewerImageDisplacesAnOlderOne() async throws {
+        var random = SeededGenerator(seed: 71)
+        let newer = try await TestImage.push(
+            random.bytes(2 << 20), to: "\(origin.host)/test/app:2", compressed: false, host: origin.host)
+        try await run(node: 0, budget: 3 << 20) { holder in
+            try await run(node: 1) { worker in
+                try await prefetch(image, on: worker)
+                try #require(
+                    await Wait.eventually(.seconds(60)) {
+                        await worker.retention.progress(of: image.manifest).reason == nil
+                    })
+                try await prefetch(newer, on: worker)
+                #expect(try await drain(worker) == 1)
+                #expect(try await holder.agent.gate.list().map(\.manifest) == [newer.manifest])
+                #expect(holder.gate.resident(newer.blob) == newer.chunkCount)
+            }
+        }
+    }
+}
