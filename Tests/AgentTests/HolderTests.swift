@@ -102,7 +102,7 @@ import Testing
         try await run(node: 0, budget: 64 << 20) { holder in
             try await run(node: 1) { worker in
                 try await read(0..<2, on: worker)
-                let learner = worker.agent.images.opener.replayer.learner
+                let learner = await worker.agent.images.opener.replayer.learner
                 try #require(await Wait.eventually(.seconds(60)) { await learner.storedChunks(of: image.manifest) > 0 })
                 try await prefetch(image, on: worker)
                 #expect(try await drain(worker) == 0)
@@ -156,7 +156,7 @@ import Testing
 
     @Test func anImageThatItsRepositoryDoesNotGiveTheHolderIsNotRetained() async throws {
         try await run(node: 0, budget: 64 << 20) { holder in
-            let held = try #require(await holder.retention.holder).images
+            let held = try #require(await holder.retention.holder?.images)
             let json = #"{"id": "\#(image.blob)", "bytes": 1024, "chunks": 1}"#
             let offer = RetentionOffer(
                 manifest: image.manifest, reference: "\(origin.host)/other/app@\(image.manifest)", lastUsed: 1,

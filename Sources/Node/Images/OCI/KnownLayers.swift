@@ -43,6 +43,8 @@ package final class KnownLayers: Sendable {
         var checkpoints: [(layer: LayerPair, checkpoints: Checkpoints)] = []
         /// Pairs whose content this process has got from a repository, or on an indexer's word.
         var obtained: Set<LayerPair> = []
+        /// The same for retention, with the repositories for which they count.
+        var retained: [LayerPair: Set<String>] = [:]
         /// Layers that the gate last took in full, not by an index. They have the same limit as `obtained`.
         var written: Set<Digest> = []
     }
@@ -82,6 +84,7 @@ package final class KnownLayers: Sendable {
     func forget(unlisted pair: LayerPair) {
         state.withLock { state in
             state.obtained.remove(pair)
+            state.retained[pair] = nil
             state.checkpoints.removeAll { $0.layer == pair }
         }
     }
@@ -114,6 +117,18 @@ package final class KnownLayers: Sendable {
     }
 
     func isObtained(_ pair: LayerPair) -> Bool { state.withLock { $0.obtained.contains(pair) } }
+
+    func isObtained(_ pair: LayerPair, for repository: String) -> Bool {
+        isObtained(pair) || state.withLock { $0.retained[pair]?.contains(repository) == true }
+    }
+
+    func noteObtained(_ pair: LayerPair, by request: PullRequest) {
+        guard request.isRetention else { return noteObtained(pair) }
+        state.withLock { state in
+            if state.retained.count >= Self.maxObtained { state.retained = [:] }
+            state.retained[pair, default: []].insert(request.reference.name)
+        }
+    }
 
     func noteObtained(_ pair: LayerPair) {
         state.withLock { state in

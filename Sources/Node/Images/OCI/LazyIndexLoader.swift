@@ -117,7 +117,7 @@ struct LazyIndexLoader: Sendable {
         guard await cluster.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.diffID, index: index))]) else {
             return .notYet
         }
-        switch await offer(layer, parts, source.reader(parts.parts)) {
+        switch await offer(layer, parts, source.reader(parts.parts), for: manifest.request) {
         case .taken(let attestation, isNew: true):
             var progress = Progress(manifest: await loader.located(manifest))
             progress.added = [layer.diffID]
@@ -206,7 +206,9 @@ struct LazyIndexLoader: Sendable {
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.diffID]?.attestation })
         let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
-        let results: [Offered] = await missing.concurrentMap(width: width) { await offer($0.0, $0.1, read) }
+        let results: [Offered] = await missing.concurrentMap(width: width) { [request = progress.manifest.request] in
+            await offer($0.0, $0.1, read, for: request)
+        }
         var isTrusted: Bool?
         for ((layer, parts), result) in zip(missing, results) {
             if case .failed(let error as PeerLacksPart) = result {
@@ -328,7 +330,8 @@ struct LazyIndexLoader: Sendable {
     }
 
     private func offer(
-        _ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader
+        _ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader,
+        for request: PullRequest
     ) async -> Offered {
         @Sendable func part(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
             switch (layer.file, kind) {
@@ -357,7 +360,7 @@ struct LazyIndexLoader: Sendable {
             case .untrusted: return .untrusted
             case .present: return .taken(attestation: try await attestation, isNew: false)
             case .taken:
-                layers.noteObtained(layer.pair)
+                layers.noteObtained(layer.pair, by: request)
                 layers.forget(layer.diffID)
                 if let checkpoints { try await layers.add(checkpoints: checkpoints, of: layer.pair) }
             }

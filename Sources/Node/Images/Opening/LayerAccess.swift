@@ -21,7 +21,8 @@ final class LayerAccess {
 
     /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
     func check(_ manifest: ResolvedManifest) async throws {
-        for (layer, chain) in Self.claims(of: manifest) where await !isKnown(layer.pair, orChain: chain) {
+        for (layer, chain) in Self.claims(of: manifest)
+        where await !isKnown(layer.pair, orChain: chain, to: manifest.request) {
             if manifest.request.isRetention { throw PullRequest.NotLazy() }
             let limit: UInt64 = try Self.archiveLimit(of: layer, in: manifest)
             dependencies.logger.info(
@@ -36,7 +37,7 @@ final class LayerAccess {
     /// The limit of the layer's archive if `check` would download it now, and otherwise nil.
     func proofLimit(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async throws -> UInt64? {
         for claim in Self.claims(of: manifest) where claim.layer.pair == layer.pair {
-            if await !isKnown(layer.pair, orChain: claim.chain) {
+            if await !isKnown(layer.pair, orChain: claim.chain, to: manifest.request) {
                 return try Self.archiveLimit(of: layer, in: manifest)
             }
         }
@@ -59,11 +60,19 @@ final class LayerAccess {
     }
 
     /// Whether this node has obtained the pair, or has an image with it or with that chain of layers.
-    func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil) async -> Bool {
-        if puller.layers.isObtained(pair) { return true }
+    ///
+    /// A private image that the node only retains counts only for its own repository, since containerd would not have
+    /// it. `RetentionOpener` checks a holder's requests for such layers.
+    func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil, to request: PullRequest) async -> Bool {
+        if puller.layers.isObtained(pair, for: request.reference.name) { return true }
         await table.readListings(dependencies)
-        return table.states.has(.listed(.access(pair))) || chain.map { table.states.has(.listed(.chain($0))) } == true
+        let hidden: Set<Digest> = table.retained.filter {
+            !request.isRetention && table.states[$0]?.isPublic != true
+                && table.states[$0]?.repository?.name != request.reference.name
+        }
+        return table.states.lists(.access(pair), besides: hidden)
+            || chain.map { table.states.lists(.chain($0), besides: hidden) } == true
     }
 
-    nonisolated func note(_ pair: LayerPair) { puller.layers.noteObtained(pair) }
+    nonisolated func note(_ pair: LayerPair, by request: PullRequest) { puller.layers.noteObtained(pair, by: request) }
 }

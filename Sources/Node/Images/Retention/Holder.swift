@@ -34,7 +34,7 @@ final class Holder {
     /// Time until peers are asked again for a layer of which they had nothing to give, unless it is offered again.
     private static let retryInterval: Duration = .seconds(10)
     /// A holder that has failed this often to open what others hold leaves its share to them.
-    private static let maxFailures: Int = 6
+    private static let maxFailures: Int = 3
 
     let budget: UInt64
     let images: HeldImages
@@ -85,7 +85,7 @@ final class Holder {
 
     /// Runs until it is cancelled.
     func run() async {
-        let restored: [WireID] = images.offers.values.flatMap(\.ids)
+
         var known: (own: NodeRecord, planner: RetentionPlanner)?
         while !Task.isCancelled {
             let seen: UInt64 = images.changes.generation
@@ -93,10 +93,14 @@ final class Holder {
             // The name and the zone may become known after the start.
             var planner: RetentionPlanner =
                 known.flatMap { $0.own.name == own.name && $0.own.zone == own.zone ? $0.planner : nil }
-                ?? RetentionPlanner(name: own.name, zone: own.zone, restored: restored, now: peers.now)
+                ?? RetentionPlanner(
+                    name: own.name, zone: own.zone, restored: images.offers.values.flatMap(\.ids), now: peers.now)
             var hasCopied: Bool = false
             if await toleratingAbsence("cannot read the retained data", { try await self.isMeasured() }) == true {
                 hasCopied = await step(&planner)
+            } else {
+                // Other holders must not rely on this one while its gate is unavailable.
+                inventory = nil
             }
             known = (own, planner)
             if hasCopied { continue }
@@ -190,12 +194,17 @@ final class Holder {
 
     private func holdings(_ planner: RetentionPlanner) -> [Holding] {
         var all: [WireID: Holding] = [:]
+        let isListedElsewhere: (WireID) -> Bool = { [others] id in
+            others.values.contains { $0.inventory[id]?.isRefused == false }
+        }
         for entry in images.entries.values.sorted(by: {
             ($0.offer.lastUsed, $0.repository) < ($1.offer.lastUsed, $1.repository)
         }) {
             let isRefused: Bool =
                 entry.obstacle == .unauthorized || entry.obstacle == .unshared
-                || entry.failures >= Self.maxFailures && entry.offer.ids.allSatisfy(planner.isHeldElsewhere)
+                || entry.failures >= Self.maxFailures * (entry.obstacle == .noIndex ? 2 : 1)
+                    && entry.offer.ids.allSatisfy(
+                        entry.obstacle == .noIndex ? planner.isHeldElsewhere : isListedElsewhere)
             // An image that may never be opened must displace nothing.
             guard isRefused || entry.isVerified else { continue }
             for layer in entry.offer.layers {
@@ -238,7 +247,10 @@ final class Holder {
             if isEmpty || isSurplus || !evicted.isDisjoint(with: ids) { images.entries[image]?.obstacle = .noSpace }
         }
         // The plan does not see metadata and partial segments as something to evict.
-        if usedBytes > budget, evicted.isEmpty, let oldest = images.offers.values.min(by: { $0.lastUsed < $1.lastUsed })
+        if usedBytes > budget, evicted.isEmpty,
+            let oldest = images.offers.values.filter({ table.retained.contains($0.manifest) }).min(by: {
+                $0.lastUsed < $1.lastUsed
+            })
         {
             images.entries[oldest.manifest]?.obstacle = .noSpace
         }

@@ -7,7 +7,7 @@ struct HolderContact {
     /// Interval at which unchanged offers are repeated.
     static let renewal: Duration = .seconds(300)
     /// A holder that has failed this many requests in a row is not waited for.
-    private static let maxFailures: Int = 5
+    private static let maxFailures: Int = 10
 
     /// A restart of the holder begins a new contact.
     let boot: UInt64
@@ -22,7 +22,7 @@ struct HolderContact {
     /// Nil if the holder has its share of the image as it is now.
     func obstacle(to offer: RetentionOffer) -> RetentionProgress.Reason? {
         if failures >= Self.maxFailures { return .unavailable }
-        guard let answer = answers[offer.manifest] else { return .copying }
+        guard inventory != nil, let answer = answers[offer.manifest] else { return .copying }
         if answer.state == RetentionReply.held {
             return answer.offer == offer ? nil : .copying
         }
@@ -53,7 +53,8 @@ struct HolderContact {
     mutating func note(_ reply: RetentionReply?, to request: RetentionRequest, sentAt time: Duration) {
         isAsking = false
         askedAt = time
-        failures = reply == nil ? failures + 1 : 0
+        failures = reply?.inventory == nil ? failures + 1 : 0
+        if failures >= Self.maxFailures || reply != nil { inventory = nil }
         guard let reply else { return }
         if let found = reply.inventory.flatMap({ Inventory(encoded: Array($0)) }) { inventory = (found, time) }
         answers = answers.filter { time < $1.sentAt + Self.renewal * 2 }

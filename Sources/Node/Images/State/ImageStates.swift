@@ -80,6 +80,15 @@ struct ImageStates: Sequence {
     /// Whether an image has it. Items of listings count once `ImageTable.readListings` has returned.
     func has(_ shared: Shared) -> Bool { uses[shared] != nil }
 
+    /// Whether an image other than these lists it.
+    func lists(_ item: ManifestListing.Item, besides images: Set<Digest>) -> Bool {
+        guard let count: Int = uses[.listed(item)] else { return false }
+        let items: [ManifestListing.Item] = images.flatMap { image in
+            all[image].flatMap { listings[image]?.items($0) } ?? []
+        }
+        return count > items.count { $0 == item }
+    }
+
     /// Whether another mounted image has the blob, and is neither public nor of this repository.
     func hasPrivateReader(of key: BlobKey, besides image: Digest, outside repository: String) -> Bool {
         let own: ImageTable.State? = byKey[key].contains(image) ? all[image] : nil
