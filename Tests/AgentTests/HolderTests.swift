@@ -5,6 +5,7 @@ import Gossip
 import OCISpec
 import PeerNetwork
 import PeerTestSupport
+import RegistryClient
 import Settings
 import TestSupport
 import Testing
@@ -55,7 +56,8 @@ import Testing
 
     /// Runs an agent that downloads only what is read. Node 0 is the seed and a holder, and keeps its state.
     private func run(
-        node number: Int, budget: UInt64 = 0, unshared: Bool = false, _ body: (Node) async throws -> Void
+        node number: Int, budget: UInt64 = 0, unshared: Bool = false, isPrivate: Bool = false, holders: String = "",
+        _ body: (Node) async throws -> Void
     ) async throws {
         let fixture = number == 0 ? origin : try AgentFixture()
         let files = try await authority.files("node-\(number)", force: true)
@@ -69,6 +71,8 @@ import Testing
         settings.cluster.caFile = files.bundle
         settings.cluster.trustDomain = "\(authority.trustDomain)"
         settings.cluster.retainBytes = budget
+        settings.cluster.holders = try #require(HolderList(holders))
+        if isPrivate { settings.cluster.keyedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
         if unshared { settings.cluster.unsharedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
         try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
             let cluster = try #require(agent.cluster)
@@ -165,6 +169,41 @@ import Testing
             try #require(
                 await Wait.eventually(.seconds(60)) { await held.obstacle(to: image.manifest) == .unauthorized })
             #expect(try await holder.agent.gate.list().isEmpty)
+        }
+    }
+
+    @Test(arguments: ["", "node-7,other-*", "node-0", "node-*"])
+    func aPrivateNameGoesOnlyToListedHolders(list: String) async throws {
+        try await run(node: 0, budget: 64 << 20, isPrivate: true, holders: "node-0") { holder in
+            try await run(node: 1, isPrivate: true, holders: list) { worker in
+                let isListed: Bool = ["node-0", "node-*"].contains(list)
+                let unretained: UInt64? = isListed ? 0 : list.isEmpty ? 1 : nil
+                try await prefetch(image, on: worker)
+                #expect(try await drain(worker) == unretained)
+                #expect(await holder.retention.holder?.images.entries.isEmpty == !isListed)
+                let stranger = try #require(NodeName("node-1"))
+                #expect(await holder.retention.holder?.answer(RetentionRequest(), from: stranger).inventory == nil)
+            }
+        }
+    }
+
+    @Test func aHolderWithoutAListRefusesPrivateImages() async throws {
+        try await run(node: 0, budget: 64 << 20, isPrivate: true) { holder in
+            try await run(node: 1, isPrivate: true, holders: "*") { worker in
+                try await prefetch(image, on: worker)
+                #expect(try await drain(worker) == 1)
+                #expect(await worker.retention.progress(of: image.manifest).reason == .unauthorized)
+                #expect(try await holder.agent.gate.list().isEmpty)
+            }
+        }
+    }
+
+    @Test func aLocalRegistryMustBeConfigured() async throws {
+        let other = try AgentFixture()
+        try await run(node: 0) { node in
+            let registry = node.agent.images.dependencies.registry
+            #expect(registry.acceptsFromPeers(origin.host) && registry.acceptsFromPeers("registry.example"))
+            #expect(!registry.acceptsFromPeers(other.host))
         }
     }
 

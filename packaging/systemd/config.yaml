@@ -167,6 +167,8 @@
 #   uploadRatePerPeer: unlimited
 #   # Disk space for this node's share of the images and models that the cluster has recently used. 0: none.
 #   retain: 0
+#   # Names of the nodes that may be holders, and so learn the names of private images. A trailing `*` matches any suffix. If empty, only public images are retained.
+#   holders: []
 
 # snapshotter:
 #   # Serve snapshots to containerd (proxy plugin `chunkd`).

@@ -154,6 +154,7 @@ package struct AgentSettings: Equatable, Sendable {
         package var uploadBytesPerSecondPerPeer: UInt64?
         /// The budget for retention; 0 for none.
         package var retainBytes: UInt64 = 0
+        package var holders = HolderList()
 
         package var isEnabled: Bool { !certFile.isEmpty }
     }

@@ -221,6 +221,10 @@ package enum SettingsTable {
             "cluster.retain", \.cluster.retainBytes, "0", 0...(1 << 50),
             "Disk space for this node's share of the images and models that the cluster has recently used. 0: none."
         ),
+        .holders(
+            "cluster.holders", \.cluster.holders,
+            "Names of the nodes that may be holders, and so learn the names of private images. A trailing `*` matches any suffix. If empty, only public images are retained."
+        ),
         .bool(
             "snapshotter.enabled", \.snapshotter.enabled, false,
             "Serve snapshots to containerd (proxy plugin `chunkd`)."

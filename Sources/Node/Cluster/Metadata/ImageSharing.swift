@@ -124,6 +124,14 @@ package final class ImageSharing: Sendable {
     /// Whether an image is shared with every node of the cluster.
     package func isPublic(_ image: Digest) -> Bool { images.withLock { $0.all[image].map { $0.key == nil } ?? false } }
 
+    /// False until the image has joined.
+    package func isPrivate(_ image: Digest) -> Bool { images.withLock { $0.all[image]?.key != nil } }
+
+    /// The name under which the cluster view shows an image to every member.
+    package func publicRepository(of image: Digest) -> String? {
+        images.withLock { $0.all[image]?.identity.publicRepository }
+    }
+
     /// The shared images, by manifest.
     var identities: [Digest: ImageIdentity] { images.withLock { $0.all.mapValues(\.identity) } }
 

@@ -5,6 +5,7 @@ import FetchScheduling
 import Gossip
 import Logging
 import PeerNetwork
+import Settings
 import Synchronization
 
 /// What retention needs of the cluster: docs/internals/formats/holders.md. Thread-safe.
@@ -24,10 +25,11 @@ package final class RetentionPeers: RetentionHandler {
         self.client = client
     }
 
+    package var list: HolderList { view.holderList }
     package var now: Duration { view.now }
     package var own: NodeRecord { view.state.withLock { $0.membership.own } }
 
-    /// The live members with a budget, which may include this node.
+    /// The live holders, which may include this node.
     package func holders() -> [NodeRecord] { view.findHolders() }
 
     package func retain(_ request: [UInt8], from peer: NodeName) async -> [UInt8]? {
@@ -82,10 +84,10 @@ package final class RetentionPeers: RetentionHandler {
 }
 
 extension ClusterView {
-    /// The live members with a budget. It updates `hasHolders`.
+    /// The live members with a budget that `cluster.holders` admits. It updates `hasHolders`.
     @discardableResult
     func findHolders() -> [NodeRecord] {
-        let found: [NodeRecord] = snapshot.membership.holders
+        let found: [NodeRecord] = snapshot.membership.holders.filter { holderList.admits($0.name) }
         hasHolders.store(!found.isEmpty, ordering: .relaxed)
         return found
     }

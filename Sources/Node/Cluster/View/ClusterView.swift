@@ -6,6 +6,7 @@ import Gossip
 import LinuxSystem
 import Logging
 import PeerNetwork
+import Settings
 import Synchronization
 import Telemetry
 
@@ -20,6 +21,7 @@ final class ClusterView: Sendable {
     let nameConflicts: Mutex<NameConflicts> = Mutex(NameConflicts())
     let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
+    let holderList: HolderList
     let hasHolders = Atomic(false)
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
@@ -29,7 +31,11 @@ final class ClusterView: Sendable {
     /// them.
     private let refused = Mutex<(counts: [String: Int], logged: Duration?)>(([:], nil))
 
-    init(_ record: NodeRecord, metrics: AgentMetrics, clusterMetrics: ClusterMetrics, logger: Logger) {
+    init(
+        _ record: NodeRecord, metrics: AgentMetrics, clusterMetrics: ClusterMetrics, logger: Logger,
+        holders: HolderList = HolderList()
+    ) {
+        holderList = holders
         (self.metrics, self.clusterMetrics, self.logger) = (metrics, clusterMetrics, logger)
         name = Mutex(record.name)
         var configuration = MembershipConfiguration()

@@ -124,6 +124,8 @@ final class HeldImages {
     func update(hasRoom: Bool) async {
         guard table.isComplete else { return }
         for (image, entry) in entries where running[image] == nil {
+            // The ledger is from a time with `cluster.holders`.
+            if entry.isVerified, access.isWithheld(image) { entries[image] = nil }
             if entry.obstacle == nil, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
             // A long pull provides its lower layers first.
             if entry.obstacle == nil, let keys = table.states[image]?.keys, !keys.isEmpty,
@@ -191,6 +193,7 @@ final class HeldImages {
         let image: Digest = entry.offer.manifest
         do {
             if table.states[image] == nil { try await withTimeout(Self.openTimeout) { try await self.pull(entry) } }
+            if access.isWithheld(image) { throw RetentionOpener.privateImage }
             let layers: [RetentionOffer.Layer] = table.retainableBlobs(of: image).map(\.layer)
             guard let origin = table.states[image]?.repository, !layers.isEmpty else { throw PullRequest.NotLazy() }
             entries[image]?.obstacle = opener.peers.policy.policy(of: origin.name) == .none ? .unshared : nil

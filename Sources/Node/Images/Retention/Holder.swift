@@ -60,7 +60,9 @@ final class Holder {
         self.peers = peers
         budget = settings.cluster.retainBytes
         images = HeldImages(
-            RetentionOpener(opener: opener, challenge: challenge), peers,
+            RetentionOpener(
+                opener: opener, challenge: challenge, allowsPrivateImages: settings.cluster.holders.allowsPrivateImages),
+            peers,
             path: settings.stateDirectory + "/agent/retention.json")
     }
 
@@ -71,10 +73,14 @@ final class Holder {
             reply.states[image.hex] = images.obstacle(to: image)?.rawValue ?? RetentionReply.held
         }
         guard let all: Inventory = inventory else { return reply }
-        let part: Inventory? = request.layers.map {
-            Inventory(budget: all.budget, isDraining: all.isDraining, holdings: $0.compactMap { all[WireID($0)] })
+        if let ids: [Digest] = request.layers {
+            var part: [Holding] = ids.compactMap { all[WireID($0)] }
+            // The hash of a name would confirm a guess.
+            for number in part.indices { part[number].layer.repository = 0 }
+            reply.inventory = Data(Inventory(budget: all.budget, isDraining: all.isDraining, holdings: part).encoded)
+        } else if peers.list.admits(peer) {
+            reply.inventory = Data(all.encoded)
         }
-        reply.inventory = Data((part ?? all).encoded)
         return reply
     }
 
@@ -85,7 +91,6 @@ final class Holder {
 
     /// Runs until it is cancelled.
     func run() async {
-
         var known: (own: NodeRecord, planner: RetentionPlanner)?
         while !Task.isCancelled {
             let seen: UInt64 = images.changes.generation
@@ -213,7 +218,8 @@ final class Holder {
                 let held: UInt64 = isRefused ? 0 : images.claims[layer.id, default: 0] & (layers[id]?.complete ?? 0)
                 all[id] = Holding(
                     layer: RetainedLayer(
-                        id: id, repository: RetainedLayer.repository(named: entry.repository), bytes: layer.bytes,
+                        id: id, repository: isRefused ? 0 : RetainedLayer.repository(named: entry.repository),
+                        bytes: layer.bytes,
                         segmentCount: layer.segments.count, lastUsed: entry.offer.lastUsed),
                     held: SegmentSet((0..<layer.segments.count).filter { held >> $0 & 1 == 1 }), isRefused: isRefused)
             }

@@ -12,15 +12,29 @@ import RegistryClient
 struct RetentionOpener {
     let opener: ImageOpener
     let challenge: OriginChallenge
+    let allowsPrivateImages: Bool
+
+    static var privateImage: RegistryError { RegistryError(.unauthorized, "private images need cluster.holders") }
+
+    /// Whether an open image must stay out of offers and inventories.
+    func isWithheld(_ image: Digest) -> Bool {
+        !allowsPrivateImages && opener.dependencies.cluster?.images.isPrivate(image) == true
+    }
 
     /// The manifest, as its registry gives it to this node's own credentials.
     func resolve(_ offer: RetentionOffer) async throws -> ResolvedManifest {
-        var manifest: ResolvedManifest = try await opener.resolver.loader.fetchManifest(try Reference(offer.reference))
+        let reference = try Reference(offer.reference)
+        guard reference.isHub || opener.dependencies.registry.acceptsFromPeers(reference.registry) else {
+            throw RegistryError(.unauthorized, "\(reference.registry) is a local address, and is not in registries")
+        }
+        var manifest: ResolvedManifest = try await opener.resolver.loader.fetchManifest(reference)
         guard manifest.digest == offer.manifest else {
             throw RegistryError(.notFound, "\(offer.reference) is another image")
         }
+        let isPrivate: Bool = await opener.peers.sharing(of: manifest)?.key != nil
+        if isPrivate, !allowsPrivateImages { throw Self.privateImage }
         // A registry may show manifests to clients that cannot download. Each file of a model has its own proof.
-        if !manifest.isModel, await opener.peers.sharing(of: manifest)?.key != nil,
+        if !manifest.isModel, isPrivate,
             let largest = manifest.document.layers.max(by: { $0.size < $1.size })
         {
             try await opener.dependencies.registry.proveAccess(to: largest, of: manifest.request.reference)

@@ -20,10 +20,14 @@ package final class RetentionService {
 
     /// Nil without a budget.
     let holder: Holder?
+    /// Also nil if `cluster.holders` excludes this node.
+    private var admitted: Holder? { cluster.retention.list.admits(cluster.own) ? holder : nil }
     private let cluster: ClusterNode
     private let used: UsedImages
     private var hasHolders: Bool = false
     private var offers: [Digest: RetentionOffer] = [:]
+    /// The private images that are not offered, for lack of `cluster.holders`.
+    private var withheld: Set<Digest> = []
     private var contacts: [NodeName: HolderContact] = [:]
     /// What this node has offered to itself, and when.
     private var ownContact = HolderContact(boot: 0)
@@ -109,7 +113,7 @@ package final class RetentionService {
         while true {
             await update()
             guard hasHolders else { return nil }
-            let all: [RetentionProgress] = offers.keys.map(progress)
+            let all: [RetentionProgress] = withheld.union(offers.keys).map(progress)
             report(all.reduce(0) { $0 + $1.doneBytes }, all.reduce(0) { $0 + $1.totalBytes })
             let ids = Set(offers.values.flatMap(\.ids))
             let held: Int = contacts.values.flatMap { $0.inventory?.value.holdings ?? [] }
@@ -117,7 +121,7 @@ package final class RetentionService {
             if held > most { deadline = .now + Self.stallTimeout }
             most = max(most, held)
             let isWaiting: Bool =
-                holder?.isHandedOver == false || all.contains { $0.reason == .copying || $0.reason == .noIndex }
+                admitted?.isHandedOver == false || all.contains { $0.reason == .copying || $0.reason == .noIndex }
             if !isWaiting || contacts.isEmpty || .now >= deadline {
                 return contacts.isEmpty ? all.count : all.count { $0.copies == 0 }
             }
@@ -135,13 +139,17 @@ package final class RetentionService {
         guard hasHolders else { return }
         await used.update(retained: Set(statuses.filter { $1.reason == nil }.keys))
         let now: Duration = cluster.retention.now
+        let holder: Holder? = admitted
+        let own: [Digest: RetentionOffer] = used.offers.filter { mayName($1) }
+        withheld = Set(used.offers.keys).subtracting(own.keys)
         if let holder {
             let request: RetentionRequest = ownContact.request(
-                for: Self.newest(used.offers), wantsAllLayers: true, now: now)
+                for: Self.newest(own), wantsAllLayers: true, now: now)
             ownContact.note(RetentionReply(), to: request, sentAt: now)
             for offer in request.offers { holder.images.take(offer, from: cluster.own) }
         }
-        let newest: [RetentionOffer] = Self.newest(used.offers.merging(holder?.images.offers ?? [:]) { own, _ in own })
+        let held: [Digest: RetentionOffer] = holder?.images.offers.filter { mayName($1) } ?? [:]
+        let newest: [RetentionOffer] = Self.newest(own.merging(held) { own, _ in own })
         offers = newest.reduce(into: [:]) { $0[$1.manifest] = $1 }
         await updateStatuses()
         guard holder != nil || !offers.isEmpty else { return }
@@ -167,6 +175,12 @@ package final class RetentionService {
         }
     }
 
+    /// Without `cluster.holders`, an offer names only what the cluster view shows to every member.
+    private func mayName(_ offer: RetentionOffer) -> Bool {
+        cluster.retention.list.allowsPrivateImages
+            || cluster.images.publicRepository(of: offer.manifest).map { $0 == offer.repository } == true
+    }
+
     private static func newest(_ offers: [Digest: RetentionOffer]) -> [RetentionOffer] {
         Array(
             offers.values.sorted { ($0.lastUsed, $0.manifest) > ($1.lastUsed, $1.manifest) }.prefix(
@@ -182,7 +196,7 @@ package final class RetentionService {
 
     private func updateStatuses() async {
         var inventories: [NodeName: Inventory] = contacts.compactMapValues { $0.inventory?.value }
-        let own: Holder? = holder?.isDraining == false ? holder : nil
+        let own: Holder? = holder?.isDraining == false ? admitted : nil
         inventories[cluster.own] = own?.inventory
         let images: [(RetentionOffer, [RetentionProgress.Reason?])] = offers.values.map { offer in
             (
@@ -192,6 +206,7 @@ package final class RetentionService {
             )
         }
         statuses = await Self.statuses(of: images, inventories)
+        for image in withheld where offers[image] == nil { statuses[image] = RetentionProgress(reason: .unauthorized) }
         for image in used.unshared { statuses[image] = RetentionProgress(reason: .unshared) }
     }
 
