@@ -113,6 +113,18 @@ import Testing
         #expect(miss(&scheduler, 120, [.registry]).map(\.rank) == [.demand])
     }
 
+    @Test func holdersThatDeclineToRelayUseUpNoTries() throws {
+        var scheduler = scheduler(FetchLimits())
+        let parent: FetchSource = .peer(try #require(NodeName("a")), fetch: true)
+        var started = miss(&scheduler, 0, [parent, .registry])
+        for _ in 0..<2 * FetchLimits().peerTries {
+            let plan = try #require(started.first)
+            #expect(plan.source == parent)
+            _ = scheduler.handle(.rangeEnded(id: plan.id, delivered: 0, failure: .absent), now: .zero)
+            started = plans(scheduler.handle(.located([LocatedChunk(key(0), [parent, .registry])]), now: .zero))
+        }
+    }
+
     @Test func afterSoManyPeersTheRegistryIsAsked() {
         var limits = FetchLimits()
         limits.peerTries = 3

@@ -53,6 +53,19 @@ import Testing
         }
     }
 
+    @Test func oneNodeAsksTheRegistryHoweverManyHoldersDeclineToRelay() {
+        let index = index(62)
+        let users: [NodeName] = order(index).suffix(2)
+        for user in users {
+            var selector = PeerSelector(own: user)
+            for _ in 0..<60 {
+                guard let peer = sources(&selector, index).first?.peer, peer != users[0] else { break }
+                selector.noteEnded(peer, bytes: 0, of: blob, segment: 0, fetch: true, .absent, now: .zero)
+            }
+            #expect(sources(&selector, index).first?.peer == (user == users[0] ? nil : users[0]))
+        }
+    }
+
     @Test func whoHasItIsAskedBeforeTheNodeAbove() {
         let index = index(8, complete: [3])
         let low = order(index).last { $0 != node(3) } ?? node(1)

@@ -42,7 +42,8 @@ extension FetchScheduler {
         guard state.phase == .fetching(range: id) else { return }
         if range.source.peer != nil {
             // The next source depends on what this peer answered. A peer that gave a part of the range has not failed.
-            leavePeer(key, isFailure: delivered == 0)
+            // Nor has a holder that declines to relay: there may be more of them in the tree than a reader has tries.
+            leavePeer(key, isFailure: delivered == 0 && !(failure == .absent && range.source.isParent))
             return lookBeyondRegistry(key, now)
         }
         if state.hedge != nil, failure.isRefusal, let origin = range.source.origin {

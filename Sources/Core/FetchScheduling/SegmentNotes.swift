@@ -9,6 +9,8 @@ struct SegmentNotes: Sendable {
 
     /// Limit of hints and of busy peers per segment.
     static let maxEntries = 16
+    /// Limit of peers that are passed over. Every holder that only retains the blob may be one.
+    private static let maxPassed = 128
 
     /// The way up through the fetch tree as it was last found, and the versions of the index and of the peers' standing
     /// that it is valid for.
@@ -47,7 +49,7 @@ struct SegmentNotes: Sendable {
 
     mutating func notePassed(_ peer: NodeName, until: Duration, wasAbsent: Bool = false) {
         passed.removeAll { $0.peer == peer }
-        if passed.count >= Self.maxEntries { passed.removeFirst() }
+        if passed.count >= Self.maxPassed { passed.removeFirst() }
         passed.append((peer, until, wasAbsent))
         busy.removeAll { $0.peer == peer }
         path = nil

@@ -192,9 +192,10 @@ package final class PeerChunkSource: PeerFetcher {
                 RangeEnd(Self.source)
             )
         case .absent(let residency):
+            let isDeclined: Bool = asking.request.fetch && residency != nil && view.hasHolders.load(ordering: .relaxed)
             return (
                 .notFound(chunk: asking.request.at, residency: note(residency)),
-                RangeEnd(Self.source, failure: .transient(retryAfter: nil), word: "absent")
+                RangeEnd(Self.source, failure: isDeclined ? .absent : .transient(retryAfter: nil), word: "absent")
             )
         case .busy(let retryAfter, let holders):
             return (
