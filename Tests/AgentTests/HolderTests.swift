@@ -31,6 +31,15 @@ import Testing
     }
 }
 
+@Suite struct RetentionDrainTests {
+    @Test(arguments: RetentionProgress.Reason.allCases, [false, true])
+    func aDrainWaitsOnlyForWhatMayBeRetained(reason: RetentionProgress.Reason, expectsIndex: Bool) {
+        let waits: Bool = RetentionService.patience(for: reason, isActive: false, expectsIndex: expectsIndex) > .zero
+        let isPossible: Bool = reason == .copying || reason == .noIndex && expectsIndex
+        #expect(waits == isPossible)
+    }
+}
+
 /// Several agents in one cluster, each with a gate in memory, and one real registry.
 @Suite(.timeLimit(.minutes(5))) struct HolderTests {
     private struct Node {
@@ -207,7 +216,7 @@ import Testing
         }
     }
 
-    @Test func diskPressureEvictsRetainedImagesAtOnce() async throws {
+    @Test(arguments: [false, true]) func diskPressureEvictsRetainedImagesAtOnce(byDigest: Bool) async throws {
         try await run(node: 0, budget: 64 << 20) { holder in
             try await run(node: 1) { worker in
                 try await prefetch(image, on: worker)
@@ -215,7 +224,8 @@ import Testing
             }
             let evictor = holder.agent.images.evictor
             #expect(try await evictor.collect(.free(1), dryRun: true).count == 1)
-            try await prefetch(image, on: holder)
+            let name: String = byDigest ? "\(image.manifest)" : image.reference
+            _ = try await holder.agent.service.prefetch(PrefetchRequest(reference: name)) { _ in }
             #expect(try await evictor.collect(.free(1), dryRun: true).isEmpty)
         }
     }

@@ -101,6 +101,8 @@ package final class IndexOffers: Sendable {
         }
     }
 
+    func isOffering(_ image: Digest) -> Bool { offers.running[image] != nil }
+
     package func stop() {
         isStopped.withLock { $0 = true }
         for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }

@@ -169,7 +169,7 @@ package struct ImageOpener {
         let known: GateProtocol.ImageInfo? = image.known
         if manifest.request.isRetention {
             if known == nil { table.retained.insert(manifest.digest) }
-        } else if mount || name != nil {
+        } else if mount || name != nil || manifest.request.priority == .prefetch {
             table.retained.remove(manifest.digest)
         }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.

@@ -54,7 +54,6 @@ final class HeldImages {
     private static let openTimeout: Duration = .seconds(300)
     /// The delays while an index may be under way, for `indexAttempts`, and after any other failure.
     private static let indexBackoff = Backoff(first: .seconds(1), limit: .seconds(10))
-    private static let indexAttempts: Int = 120
     private static let backoff = Backoff(first: .seconds(5), limit: .seconds(1800), jitter: 0.2)
 
     var entries: [Digest: Entry] = [:]
@@ -64,13 +63,15 @@ final class HeldImages {
     private let access: RetentionOpener
     private let peers: RetentionPeers
     private let path: String
+    private let indexAttempts: Int
     private var saved = Ledger()
     private var opening: [Digest: [BlobKey]] = [:]
     private var running: [Digest: Task<Void, Never>] = [:]
     private var opener: ImageOpener { access.opener }
     private var table: ImageTable { opener.table }
 
-    nonisolated init(_ access: RetentionOpener, _ peers: RetentionPeers, path: String) {
+    nonisolated init(_ access: RetentionOpener, _ peers: RetentionPeers, path: String, hasIndexer: Bool) {
+        indexAttempts = hasIndexer ? 120 : 6
         self.access = access
         self.peers = peers
         self.path = path
@@ -207,8 +208,8 @@ final class HeldImages {
             tellPeers()
         } catch {
             let reason: RetentionProgress.Reason = RetentionOpener.reason(for: error)
-            let isAwaited: Bool = reason == .noIndex && entry.failures < Self.indexAttempts
-            if !isAwaited { entries[image]?.resolved = nil }
+            let isAwaited: Bool = reason == .noIndex && entry.failures < indexAttempts
+            if reason != .noIndex { entries[image]?.resolved = nil }
             entries[image]?.obstacle = reason
             entries[image]?.failures += 1
             entries[image]?.retryAt =
@@ -220,7 +221,13 @@ final class HeldImages {
         }
     }
 
-    private func pull(_ entry: Entry) async throws {
+    private func pull(_ offered: Entry) async throws {
+        var entry: Entry = offered
+        // Registries count requests for manifests, so an old one is replaced only once it has an index.
+        if entry.failures >= indexAttempts, let old: ResolvedManifest = entry.resolved {
+            _ = try await opener.pull(await opener.resolver.loader.located(old))
+            entry.resolved = nil
+        }
         var manifest: ResolvedManifest =
             if let known = entry.resolved { known } else { try await access.resolve(entry.offer) }
         entries[manifest.digest]?.resolved = manifest

@@ -63,7 +63,7 @@ final class Holder {
             RetentionOpener(
                 opener: opener, challenge: challenge, allowsPrivateImages: settings.cluster.holders.allowsPrivateImages),
             peers,
-            path: settings.stateDirectory + "/agent/retention.json")
+            path: settings.stateDirectory + "/agent/retention.json", hasIndexer: settings.indexer.address != nil)
     }
 
     func answer(_ request: RetentionRequest, from peer: NodeName) -> RetentionReply {

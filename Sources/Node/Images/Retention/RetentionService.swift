@@ -16,7 +16,9 @@ package final class RetentionService {
     /// Intervals between requests to a holder while nothing is being copied.
     private static let idleInterval: (holder: Duration, other: Duration) = (.seconds(10), .seconds(30))
     /// A drain stops waiting after this time without progress.
-    private static let stallTimeout: Duration = .seconds(120)
+    private nonisolated static let stallTimeout: Duration = .seconds(120)
+    /// The same while no holder is copying. It covers the takeover of a failing holder's share.
+    private nonisolated static let idleTimeout: Duration = .seconds(45)
 
     /// Nil without a budget.
     let holder: Holder?
@@ -24,6 +26,7 @@ package final class RetentionService {
     private var admitted: Holder? { cluster.retention.list.admits(cluster.own) ? holder : nil }
     private let cluster: ClusterNode
     private let used: UsedImages
+    private let hasIndexer: Bool
     private var hasHolders: Bool = false
     private var offers: [Digest: RetentionOffer] = [:]
     /// The private images that are not offered, for lack of `cluster.holders`.
@@ -40,6 +43,7 @@ package final class RetentionService {
     ) {
         self.cluster = cluster
         used = UsedImages(opener)
+        hasIndexer = settings.indexer.address != nil
         holder = settings.cluster.retainBytes > 0 ? Holder(opener, challenge, cluster.retention, settings) : nil
     }
 
@@ -107,7 +111,7 @@ package final class RetentionService {
             waiters -= 1
             if Task.isCancelled { holder?.isDraining = false }
         }
-        var deadline: ContinuousClock.Instant = .now + Self.stallTimeout
+        var advancedAt: ContinuousClock.Instant = .now
         var most: Int = 0
         await awaitAnswers()
         while true {
@@ -118,14 +122,30 @@ package final class RetentionService {
             let ids = Set(offers.values.flatMap(\.ids))
             let held: Int = contacts.values.flatMap { $0.inventory?.value.holdings ?? [] }
                 .reduce(0) { $0 + (ids.contains($1.layer.id) ? $1.held.count : 0) }
-            if held > most { deadline = .now + Self.stallTimeout }
+            if held > most { advancedAt = .now }
             most = max(most, held)
-            let isWaiting: Bool =
-                admitted?.isHandedOver == false || all.contains { $0.reason == .copying || $0.reason == .noIndex }
-            if !isWaiting || contacts.isEmpty || .now >= deadline {
+            let waits: [Duration] = offers.values.map { offer in
+                Self.patience(
+                    for: progress(of: offer.manifest).reason,
+                    isActive: contacts.values.contains { $0.obstacle(to: offer) == .copying },
+                    expectsIndex: hasIndexer && used.expectsIndex(of: offer.manifest))
+            }
+            let wait: Duration = admitted?.isHandedOver == false ? Self.stallTimeout : waits.max() ?? .zero
+            if contacts.isEmpty || .now >= advancedAt + wait {
                 return contacts.isEmpty ? all.count : all.count { $0.copies == 0 }
             }
             try await Task.sleep(for: Self.tick / 2)
+        }
+    }
+
+    /// How long a drain waits for an image without progress.
+    nonisolated static func patience(for reason: RetentionProgress.Reason?, isActive: Bool, expectsIndex: Bool)
+        -> Duration
+    {
+        switch reason {
+        case .copying?: isActive || expectsIndex ? stallTimeout : idleTimeout
+        case .noIndex?: expectsIndex ? stallTimeout : .zero
+        default: .zero
         }
     }
 

@@ -19,13 +19,24 @@ final class UsedImages {
     /// Mounted images count as used at the start of each such period, in seconds, so that they do not displace each other.
     private static let period: UInt64 = 3600
 
+    /// Time in which holders find an index: after this node's upload, or from an indexer that pulls by itself.
+    private static let indexTime: (uploaded: Duration, pulled: Duration) = (.seconds(30), .seconds(120))
+
     private let opener: ImageOpener
+    /// When each image appeared, or was last being offered to the indexer.
+    private var indexingAt: [Digest: ContinuousClock.Instant] = [:]
     private var uses: [Digest: Use] = [:]
     private(set) var unshared: Set<Digest> = []
 
     nonisolated init(_ opener: ImageOpener) { self.opener = opener }
 
     var offers: [Digest: RetentionOffer] { uses.mapValues(\.offer).filter { !$1.layers.isEmpty } }
+
+    /// Whether the indexer, if there is one, may be about to provide the image's index.
+    func expectsIndex(of image: Digest) -> Bool {
+        let time: Duration = opener.kinds.puller.offers == nil ? Self.indexTime.pulled : Self.indexTime.uploaded
+        return indexingAt[image].map { .now < $0 + time } == true
+    }
 
     func noteUse(of image: Digest) { uses[image]?.offer.lastUsed = UInt64(max(0, WallClock.seconds)) }
 
@@ -37,6 +48,7 @@ final class UsedImages {
                 "cannot list chunkgate's images", { try await opener.dependencies.gate.list() })
         else { return }
         uses = uses.filter { table.states[$0.key] != nil && !table.retained.contains($0.key) }
+        indexingAt = indexingAt.filter { uses[$0.key] != nil }
         unshared = unshared.filter { table.states[$0] != nil }
         for info in all where !table.retained.contains(info.manifest) && !unshared.contains(info.manifest) {
             let image: Digest = info.manifest
@@ -47,6 +59,9 @@ final class UsedImages {
                 continue
             }
             let now = UInt64(max(0, WallClock.seconds))
+            if indexingAt[image] == nil || opener.kinds.puller.offers?.isOffering(image) == true {
+                indexingAt[image] = .now
+            }
             if use.isMounted != info.mounted {
                 use = Use(offer: use.offer, isMounted: info.mounted)
                 use.offer.lastUsed = now
