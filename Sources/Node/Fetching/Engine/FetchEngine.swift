@@ -347,7 +347,11 @@ package final class FetchEngine {
             plan: plan, blob: blob.key, description: description,
             reference: sources.reference(of: plan.source, blob) ?? description.reference, trace: trace)
         guard let source = sources[plan.source], ranges.start(request, from: source, to: gate, handle: handle, now: now)
-        else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .absent)) }
+        else {
+            // A parent's `absent` uses up no try, so the same peer would be chosen without end.
+            let failure: FetchFailure = plan.source.peer == nil ? .absent : .local
+            return perform(.rangeEnded(id: plan.id, delivered: 0, failure: failure))
+        }
     }
 
     private func noteRangeEnded(_ id: UInt64, _ delivered: Int, _ end: RangeEnd) {
