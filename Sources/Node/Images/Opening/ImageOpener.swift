@@ -4,6 +4,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import FetchScheduling
 import Fetching
 import Glibc
 import LazyIndex
