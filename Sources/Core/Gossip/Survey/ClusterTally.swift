@@ -26,6 +26,19 @@ package struct ClusterTally: Sendable {
         package let manifest: Digest?
         package var references: [String] = []
         package var holders: [Holder] = []
+        package var retention: NodeReport.Retention?
+        var isRetentionFromHolder: Bool = false
+
+        /// Nodes with a retention budget hear of changes first. Among equals, the fewest copies are the safe answer.
+        fileprivate mutating func add(_ new: NodeReport.Retention, isFromHolder: Bool) {
+            if let retention {
+                guard isFromHolder == isRetentionFromHolder ? new.copies < retention.copies : isFromHolder else {
+                    return
+                }
+            }
+            retention = new
+            isRetentionFromHolder = isFromHolder
+        }
 
         /// False if the node has listed the image before.
         fileprivate mutating func add(_ image: NodeReport.Image, node: Int32) -> Bool {
@@ -76,6 +89,9 @@ package struct ClusterTally: Sendable {
         for image in report.images where images.count < Self.maxImages || images[image.id] != nil {
             let empty: Image = Image(rawBytes: image.rawBytes, manifest: image.manifest)
             if images[image.id, default: empty].add(image, node: node) { listed += 1 }
+            if let retention = image.retention {
+                images[image.id]?.add(retention, isFromHolder: report.summary.isHolder)
+            }
         }
         for flow in report.zones {
             let pair: ZonePair = ZonePair(from: flow.source, to: zone)

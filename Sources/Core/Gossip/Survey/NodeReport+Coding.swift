@@ -34,10 +34,17 @@ extension NodeReport {
             for bytes in [wire.plainPulls, wire.peers, wire.otherZones] { tail.integer(bytes) }
             tail.text(summary.installerReason)
         }
+        let budget: Budget? = summary.wire == nil ? nil : summary.budget
+        if let budget { for bytes in [budget.bytes, budget.usedBytes] { tail.integer(bytes) } }
         var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count
-        let fitting: ArraySlice<[UInt8]> = images.prefix(Self.maxImages).map(Self.encode).prefix { image in
-            room -= image.count
-            return room >= 0
+        var fitting: ArraySlice<[UInt8]> = []
+        for image in images.prefix(Self.maxImages) {
+            let item: [UInt8] = Self.encode(image)
+            let retention: [UInt8] = budget == nil ? [] : Self.encode(image.retention)
+            room -= item.count + retention.count
+            guard room >= 0 else { break }
+            fitting.append(item)
+            tail.raw(retention)
         }
         out.list(fitting) { $0.raw($1) }
         return out.bytes + tail.bytes
@@ -50,6 +57,15 @@ extension NodeReport {
         out.integer(image.residentBytes)
         out.optional(image.manifest?.rawBytes)
         out.list(image.references.prefix(maxReferences)) { $0.text($1) }
+        return out.bytes
+    }
+
+    private static func encode(_ retention: Retention?) -> [UInt8] {
+        guard let retention else { return [0] }
+        var out = ByteWriter()
+        out.optional([retention.copies, retention.wantedCopies])
+        out.integer(retention.retainedBytes)
+        out.text(retention.reason)
         return out.bytes
     }
 
@@ -82,7 +98,13 @@ extension NodeReport {
         guard let engine = try? input.text(), let defect = try? input.text() else { return }
         if !engine.isEmpty { (summary.engine, summary.kernelDefect) = (engine, defect) }
         summary.wire = try? Wire(plainPulls: input.number(), peers: input.number(), otherZones: input.number())
-        if summary.wire != nil { summary.installerReason = (try? input.text()) ?? "" }
+        guard summary.wire != nil, let installerReason = try? input.text() else { return }
+        summary.installerReason = installerReason
+        guard let budget = try? Budget(bytes: input.number(), usedBytes: input.number()),
+            let retentions: [Retention?] = try? images.map({ _ in try input.retention() })
+        else { return }
+        summary.budget = budget
+        for (position, retention) in retentions.enumerated() { images[position].retention = retention }
     }
 }
 
@@ -133,6 +155,13 @@ extension ByteReader {
         guard try present(integer(UInt8.self)) != 0 else { return nil }
         let value: Digest = try present(digest())
         return value
+    }
+
+    fileprivate mutating func retention() throws -> NodeReport.Retention? {
+        guard try present(integer(UInt8.self)) != 0 else { return nil }
+        return try NodeReport.Retention(
+            copies: present(integer(UInt8.self)), wantedCopies: present(integer(UInt8.self)), retainedBytes: number(),
+            reason: text())
     }
 
     fileprivate mutating func flow() throws -> NodeReport.Flow { try NodeReport.Flow(source: text(), bytes: number()) }

@@ -30,6 +30,33 @@ package struct NodeReport: Equatable, Sendable {
         }
     }
 
+    /// A node's `cluster.retain`, which is 0 unless it is a holder.
+    package struct Budget: Equatable, Sendable {
+        package let bytes: UInt64
+        package let usedBytes: UInt64
+
+        package init(bytes: UInt64, usedBytes: UInt64) {
+            self.bytes = bytes
+            self.usedBytes = usedBytes
+        }
+    }
+
+    /// What all holders together have of an image, as far as the node knows.
+    package struct Retention: Equatable, Sendable {
+        package let copies: UInt8
+        package let wantedCopies: UInt8
+        package let retainedBytes: UInt64
+        /// A code, or empty.
+        package let reason: String
+
+        package init(copies: UInt8, wantedCopies: UInt8, retainedBytes: UInt64, reason: String) {
+            self.copies = copies
+            self.wantedCopies = wantedCopies
+            self.retainedBytes = retainedBytes
+            self.reason = reason
+        }
+    }
+
     /// The node's row in the cluster view.
     package struct Summary: Equatable, Sendable {
         package var uptimeSeconds: UInt64 = 0
@@ -53,6 +80,10 @@ package struct NodeReport: Equatable, Sendable {
         package var wire: Wire?
         /// Why the chart's installer is not done, or empty. It is sent only with `wire`.
         package var installerReason: String = ""
+        /// Nil unless the node knows of a holder. It is sent only with `wire`.
+        package var budget: Budget?
+
+        package var isHolder: Bool { budget?.bytes ?? 0 > 0 }
     }
 
     package struct Image: Equatable, Sendable {
@@ -62,6 +93,8 @@ package struct NodeReport: Equatable, Sendable {
         /// Peers get these two only for a public image.
         package var manifest: Digest?
         package var references: [String] = []
+        /// It is sent only with `Summary.budget`.
+        package var retention: Retention?
 
         package init(id: WireID, rawBytes: UInt64, residentBytes: UInt64) {
             (self.id, self.rawBytes, self.residentBytes) = (id, rawBytes, min(residentBytes, rawBytes))
