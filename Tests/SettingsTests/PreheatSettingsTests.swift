@@ -53,6 +53,7 @@ import Testing
     @Test(arguments: [
         ("", "write []"), ("images: []", "expected a list"), ("- r.example/a\n- nginx", "list:2: preheat.images"),
         ("- {image: r.example/a, zone: [a]}", "did you mean zones?"), ("- {zones: [a]}", "has no image"),
+        ("- {image: r.example/a, retain: 5GiB}", "retain: expected true or false"),
         ("- {image: r.example/a, zones: a}", "zones: expected a list"),
         ("- {image: r.example/a, nodeSelector: a=b}", "such as {pool: gpu}"),
         ("- {image: r.example/a, nodeSelector: {a: b c}}", "a: b c"),

@@ -168,7 +168,7 @@ controller:
 
 preheat:
   # -- Images that nodes download ahead of their use, and keep. An entry is a full reference, or has the keys `image`,
-  # `nodeSelector` and `zones`. Changes apply without a restart. See docs/use/preheat.md.
+  # `nodeSelector`, `zones` and `retain`. Changes apply without a restart. See docs/use/preheat.md.
   images: []
   #   - registry.example/team/base:1
   #   - {image: "registry.example/team/model:7", nodeSelector: {pool: gpu}, zones: [eu-west-1a]}

@@ -12,8 +12,13 @@ package struct PreheatEntry: Equatable, Sendable {
     package var nodeSelector: [String: String] = [:]
     /// Zones of which a node must be in one. Empty for any.
     package var zones: [String] = []
+    /// Whether the holders retain the image.
+    package var isRetained: Bool = false
 
     package init(image: Reference) { self.image = image }
+
+    /// A retained image is preheated only on nodes that the entry asks for explicitly.
+    package var isOnlyRetained: Bool { isRetained && nodeSelector.isEmpty && zones.isEmpty }
 
     /// Whether the entry selects a node. Nil if that depends on an argument that is nil, which means unknown.
     package func selects(labels: [String: String]?, zone: String?) -> Bool? {

@@ -129,7 +129,8 @@ package enum SettingsTable {
         ).reloaded(),
         .images(
             "preheat.images", \.preheat.images,
-            "Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector` and `zones`."
+            "Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector`, `zones` "
+                + "and `retain`."
         ).reloaded(),
         .path(
             "preheat.file", \.preheat.file, "",

@@ -27,7 +27,7 @@ extension YAMLDocument {
 
     private mutating func preheatEntry(_ node: Node, line: Int) throws(SettingsError) -> PreheatEntry {
         guard case .mapping(let section) = node else { return PreheatEntry(image: try reference(node, line)) }
-        let known: [String] = ["image", "nodeSelector", "zones"]
+        let known: [String] = ["image", "nodeSelector", "zones", "retain"]
         var fields: [String: (value: Node, line: Int)] = [:]
         for (key, value) in try entries(of: section) {
             let (field, line): (String, Int) = try name(of: key, prefix: [Self.preheatKey])
@@ -41,6 +41,13 @@ extension YAMLDocument {
         var entry: PreheatEntry = PreheatEntry(image: try reference(image.value, image.line))
         if let field = fields["nodeSelector"] { entry.nodeSelector = try selector(field.value, field.line) }
         if let field = fields["zones"] { entry.zones = try zones(field.value, field.line) }
+        if let field = fields["retain"] {
+            let given: String = try text(of: field.value, Self.preheatKey + ".retain", line: field.line)
+            guard let isRetained = Units.bool(given) else {
+                throw wrong(field.line, "retain: expected true or false, found " + OCISpecError.quote(given))
+            }
+            entry.isRetained = isRetained
+        }
         return entry
     }
 
