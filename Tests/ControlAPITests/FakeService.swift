@@ -143,6 +143,10 @@ final class FakeService: ControlService {
     func residency() async throws -> ResidencyReply { ResidencyReply(images: []) }
     func stat() async throws -> StatReply { Self.stat }
 
+    func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply {
+        throw ControlError(.unsupported, "not scripted")
+    }
+
     func prefetch(
         _ request: PrefetchRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> PrefetchReply {

@@ -51,6 +51,7 @@ package final class AgentMetrics: Sendable {
     package let indexerCacheBytes: Gauge
     package let containerImages: MetricFamily<Counter>
     package let traces: TraceMetrics
+    package let retention: RetentionMetrics
     package let serving: ServingMetrics
     package let snapshots: SnapshotMetrics
     private let engine: EngineMetrics
@@ -159,6 +160,7 @@ package final class AgentMetrics: Sendable {
             "chunkd_indexer_received_bytes_total", "Bytes of layers that nodes uploaded to this indexer.")
         indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
         traces = TraceMetrics(registry)
+        retention = RetentionMetrics(registry)
         serving = ServingMetrics(registry)
         snapshots = SnapshotMetrics(registry)
         engine = EngineMetrics(registry)

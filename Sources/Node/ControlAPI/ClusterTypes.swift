@@ -102,6 +102,8 @@ package struct ClusterNodeStat: Codable, Equatable, Sendable {
     package var topPeers: [PeerTraffic] = []
     /// Its images that are missing from the reply, because they are unshared or exceed a limit.
     package var unlistedImages: Int = 0
+    /// Nil unless it is a holder.
+    package var retention: RetentionBudget?
 
     package init(name: String, zone: String, version: String) {
         (self.name, self.zone, self.version) = (name, zone, version)
@@ -143,6 +145,8 @@ package struct ClusterImage: Codable, Equatable, Sendable {
     package var completeCount: Int = 0
     /// The least complete first. In a large cluster there may be fewer than `nodeCount`, unless one image is requested.
     package var nodes: [ImageHolder] = []
+    /// Nil in a cluster without holders.
+    package var retention: ImageRetention?
 
     package init(id: String) { self.id = id }
 }

@@ -101,6 +101,17 @@ package final class ControlClient: Sendable {
     ) async throws(ControlError) -> PrefetchReply { try await stream("/v1/prefetch", request, progress) }
 
     /// `progress` as for `prefetch`.
+    package func retain(
+        _ request: RetainRequest, progress: @escaping ControlCall.Progress
+    ) async throws(ControlError) -> RetainReply {
+        do throws(ControlError) { return try await stream("/v1/retain", request, progress) } catch {
+            guard Self.isUnknownRoute(error) else { throw error }
+            throw ControlError(
+                .unsupported, "this version of chunkd cannot retain images", hint: "upgrade and restart chunkd")
+        }
+    }
+
+    /// `progress` as for `prefetch`.
     package func verify(
         _ request: VerifyRequest, progress: @escaping ControlCall.Progress
     ) async throws(ControlError) -> VerifyReply { try await stream("/v1/verify", request, progress) }

@@ -64,6 +64,9 @@ package struct ControlRoute: Sendable {
             try await $0.residency()
         },
         stream("/v1/prefetch", "prefetch", "Downloads a whole image.") { try await $0.prefetch($1, progress: $2) },
+        stream("/v1/retain", "retain", "Downloads an image, and has the cluster index and retain it.") {
+            try await $0.retain($1, progress: $2)
+        },
         stream("/v1/verify", "verify", "Verifies the resident chunks of an image, and optionally repairs them.") {
             try await $0.verify($1, progress: $2)
         },

@@ -32,6 +32,8 @@ package protocol ControlService: Sendable {
     /// Returns when the image is complete. `progress` does not block and may be called from any thread.
     func prefetch(_ request: PrefetchRequest, progress: @escaping @Sendable (ProgressReport) -> Void) async throws
         -> PrefetchReply
+    /// Prefetches an image, and asks the holders to keep it. `progress` as for `prefetch`.
+    func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply
     /// Returns when every resident chunk has been hashed. `progress` as for `prefetch`.
     func verify(_ request: VerifyRequest, progress: @escaping @Sendable (ProgressReport) -> Void) async throws
         -> VerifyReply

@@ -2,7 +2,8 @@ import ChunkCore
 
 /// The progress of a long operation, sent about once per second.
 package struct ProgressReport: Codable, Equatable, Sendable {
-    /// The current step, for display: `resolve`, `pull`, `rateLimit`, `open`, `fetch`, `verify`, `repair`.
+    /// The current step, for display: `resolve`, `pull`, `rateLimit`, `open`, `fetch`, `verify`, `repair`, `indexer`,
+    /// `holders`, `retain`.
     package var phase: String
     package var doneChunks: UInt64
     package var totalChunks: UInt64
