@@ -21,6 +21,7 @@ ANSWERS = {
     "events --follow": "NodeEvent", "spans": "SpansReply", "top": "RatesOutput", "explain": "ExplainReply",
     "drain": "DrainReply", "limits": "LimitsReply", "pki init": "PKIResult", "pki issue": "PKIResult",
     "cluster init": "MemberOutput", "cluster invite": "InviteOutput", "cluster join": "MemberOutput",
+    "retain": "RetainReply",
     "pki inspect": "PKIReports", "prefetch": "PrefetchReply", "verify": "VerifyReply", "pin": "PinReply", "unpin": "PinReply",
     "gc": "GarbageReply", "trace record": "TraceRecordOutput", "trace attach": "TraceAttachOutput",
     "trace show": "TraceShowOutput", "mirror install": "MirrorReply", "mirror remove": "MirrorReply",

@@ -41,7 +41,7 @@ import Testing
             "doctor", "version",
             "gate-options", "snapshot-options",
         ] { try await check(command) }
-        for command in ["explain", "prefetch", "verify", "pin", "unpin", "image rm"] {
+        for command in ["explain", "prefetch", "retain", "verify", "pin", "unpin", "image rm"] {
             try await check(command, "r.example/a:1")
         }
         try await check("support-bundle", files.path + "/bundle", "--journal-lines", "0")

@@ -8,7 +8,7 @@ import Testing
         "stat", "peers",
         "faults", "events",
         "spans", "top", "explain", "drain", "limits", "pki", "prefetch", "verify", "pin", "unpin", "gc", "doctor",
-        "support-bundle", "version", "gate-options", "snapshot-options", "completions",
+        "support-bundle", "version", "gate-options", "snapshot-options", "completions", "retain",
     ]
 
     @Test(arguments: commands)

@@ -46,6 +46,27 @@ import Testing
         #expect(try AnswerSchema.read().problems(of: JSONValue(json.output), as: "ClusterReply") == [])
     }
 
+    @Test(arguments: [
+        ("a:1", 0, "requested: no index, 3 MiB fetched"), ("a:1 --wait", 0, "retained: 2 copies"),
+        ("a:slow --wait --timeout 50ms", 1, "timed out after 50ms"), ("a:old", 1, "upgrade and restart chunkd"),
+        ("a:1 --timeout soon", 2, "expected a positive duration"),
+    ])
+    func retainReportsItsOutcome(arguments: String, status: Int, text: String) async throws {
+        let run = try await run("retain r.example/" + arguments, nil)
+        #expect(run.status == status && (run.output + run.errors).contains(text), "\(run.output) \(run.errors)")
+    }
+
+    @Test func copiesAndBudgetsAppearOnlyWithHolders() async throws {
+        var reply = reply()
+        reply.images = [ClusterImage(id: "ab")]
+        let before = try await run("images --cluster", reply).output
+        #expect(!before.contains("RETAINED") && !before.contains("HOLDER"))
+        reply.images[0].retention = ImageRetention(copies: 1, wantedCopies: 2, retainedBytes: 0, reason: "no_space")
+        reply.nodes[0].retention = RetentionBudget(budgetBytes: 50 << 30, usedBytes: 7 << 30)
+        let text = try await run("images --cluster", reply).output
+        for part in ["RETAINED", "1 copy (no space)", "7 GiB", "50 GiB"] { #expect(text.contains(part), "\(text)") }
+    }
+
     @Test func theClusterViewSaysWhyNodesAreNotSetUp() async throws {
         var reply = reply(unanswered: "no_agent")
         (reply.nodes[0].problems, reply.nodes[0].installerReason) = (["installer_incomplete"], "kata\u{1B}")

@@ -151,6 +151,19 @@ final class ScriptedAgent: ControlService {
         return stat
     }
 
+    func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply {
+        if request.reference.hasSuffix(":old") { throw ControlError(.notFound, "no route POST /v1/retain") }
+        // The command must give up before this ends.
+        if request.reference.hasSuffix(":slow") { try await Task.sleep(for: .seconds(120)) }
+        let download = PrefetchRequest(reference: request.reference, hub: request.hub)
+        let isDone: Bool = request.wait == true
+        return RetainReply(
+            download: try await prefetch(download, progress: progress),
+            retention: ImageRetention(
+                copies: isDone ? 2 : 0, wantedCopies: 2, retainedBytes: 0, reason: isDone ? nil : "no_index"),
+            seconds: 3)
+    }
+
     func prefetch(
         _ request: PrefetchRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> PrefetchReply {

@@ -34,7 +34,7 @@ struct Chunkctl: AsyncParsableCommand {
                 name: "Cache",
                 subcommands: [
                     PrefetchCommand.self, PinCommand.self, UnpinCommand.self, VerifyCommand.self, GarbageCommand.self,
-                    DrainCommand.self, LimitsCommand.self, LayersCommand.self,
+                    RetainCommand.self, DrainCommand.self, LimitsCommand.self, LayersCommand.self,
                 ]),
             CommandGroup(
                 name: "Monitoring",

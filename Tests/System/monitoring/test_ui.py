@@ -190,6 +190,16 @@ class PageTests(unittest.TestCase):
         page.wait_for("#nodes tbody", "no agent" + MARKUP)
         page.screenshot("installers")
 
+    def test_shows_retained_copies(self) -> None:
+        page, objects = self.browser, agent_objects()
+        first, second, *_ = objects["/v1/cluster"]["images"]
+        first["retention"] = {"copies": 2, "wantedCopies": 2, "retainedBytes": 1}
+        second["retention"] = {"copies": 0, "wantedCopies": 2, "retainedBytes": 0, "reason": "no_space"}
+        objects["/v1/cluster"]["images"] = [first, second]
+        page.open(self.stand_in_ui(objects).url)
+        page.wait_for("#images tbody", "Retained: 2 copies")
+        page.wait_for("#images tbody", "Not retained (no space)")
+
     def test_explains_why_it_has_no_data(self) -> None:
         page, objects = self.browser, agent_objects()
         del objects["/v1/cluster"], objects["/v1/residency"]

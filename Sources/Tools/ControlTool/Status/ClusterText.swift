@@ -86,22 +86,23 @@ enum ClusterText {
 
     /// - Parameter listsNodes: adds a row for each image and node.
     static func images(_ reply: ClusterReply, listsNodes: Bool) -> String {
+        let hasRetention: Bool = reply.images.contains { $0.retention != nil }
         let rows: [[String]] = reply.images.map { image in
             let holders: [String] = image.nodes.map {
                 "\($0.node) \(Table.percent($0.residentBytes, of: image.rawBytes))"
             }
-            return [
+            let cells: [String] = [
                 name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.rawBytes),
                 "\(image.completeCount)", "\(image.nodeCount - image.completeCount)",
-                list(holders, of: image.nodeCount),
             ]
+            return cells + (hasRetention ? [copies(image.retention)] : []) + [list(holders, of: image.nodeCount)]
         }
-        var parts: [String] = [
-            Table.render(
-                header: ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "PARTIAL", "NODES"], rows: rows, right: [2, 3, 4])
-        ]
+        var header: [String] = ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "PARTIAL", "NODES"]
+        if hasRetention { header.insert("RETAINED", at: header.count - 1) }
+        var parts: [String] = [Table.render(header: header, rows: rows, right: [2, 3, 4])]
         if rows.isEmpty, !reply.preheat.isEmpty { parts = [] }
         if listsNodes, !reply.images.isEmpty { parts.append(holders(reply.images)) }
+        if let table = budgets(reply.nodes) { parts.append(table) }
         if !reply.preheat.isEmpty { parts.append(preheat(reply.preheat)) }
         if reply.preheat.contains(where: { $0.failedCount > 0 }) {
             parts.append("To see why preheating failed, run chunkctl images on the affected node.")
@@ -111,6 +112,25 @@ enum ClusterText {
         }
         if !unlisted.isEmpty { parts.append("Images not shown (unshared, or over the limit): \(list(unlisted))") }
         return (parts + footer(reply)).joined(separator: "\n\n")
+    }
+
+    private static func copies(_ retention: ImageRetention?) -> String {
+        guard let retention else { return "-" }
+        let count: String = retention.copies == 1 ? "1 copy" : "\(retention.copies) copies"
+        return count + (retention.reason.map { " (\(Wording.words($0)))" } ?? "")
+    }
+
+    private static func budgets(_ nodes: [ClusterNodeStat]) -> String? {
+        let rows: [[String]] = nodes.compactMap { node in
+            node.retention.map {
+                [
+                    node.name, node.zone.isEmpty ? "-" : node.zone, Table.bytes($0.usedBytes),
+                    Table.bytes($0.budgetBytes),
+                ]
+            }
+        }
+        return rows.isEmpty
+            ? nil : Table.render(header: ["HOLDER", "ZONE", "USED", "BUDGET"], rows: rows, right: [2, 3])
     }
 
     private static func holders(_ images: [ClusterImage]) -> String {

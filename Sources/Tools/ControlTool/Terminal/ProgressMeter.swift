@@ -7,18 +7,21 @@ package struct ProgressMeter: Sendable {
         "fetch": "fetching", "compare": "looking for known chunks", "pack": "compressing", "store": "storing",
         "verify": "checking",
         "repair": "fetching again",
-        "drain": "fetching the rest", "record": "recording", "pull": "downloading",
+        "drain": "fetching the rest", "record": "recording", "pull": "downloading", "retain": "copying to holders",
     ]
     /// Phases without a byte count.
     private static let waits: [String: String] = [
         "resolve": "resolving the reference", "open": "opening the image",
         "rateLimit": "waiting for the Hub's rate limit",
+        "indexer": "waiting for the lazy index", "holders": "waiting for holders",
     ]
     /// The rate is the mean of the last seconds, so it follows the network without jumping.
     private static let window = Duration.seconds(10)
 
     private var phase = ""
     private var looks: [(time: Duration, bytes: UInt64)] = []
+
+    static func name(of phase: String) -> String { names[phase] ?? waits[phase] ?? phase }
 
     /// `fetching 35%, 358 MiB of 1 GiB, 120 MiB/s, 6 s left`. `now` is the time since the command started.
     package mutating func line(_ report: ProgressReport, now: Duration) -> String {
@@ -30,7 +33,7 @@ package struct ProgressMeter: Sendable {
         phase = report.phase
         looks.append((now, done))
         while looks.count > 2, now - looks[1].time >= Self.window { looks.removeFirst() }
-        let name = Self.names[phase] ?? phase
+        let name = Self.name(of: phase)
         var parts =
             total == 0
             ? ["\(name) \(Table.bytes(done))"]

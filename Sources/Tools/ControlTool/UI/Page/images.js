@@ -38,6 +38,11 @@ function copies({ nodeCount, completeCount }) {
   return `Complete on ${count(completeCount, "node")}${partial > 0 ? `, partial on ${number(partial)}` : ""}`;
 }
 
+function retained({ copies: held, reason }) {
+  const state = held === 0 ? "Not retained" : `Retained: ${held} ${held === 1 ? "copy" : "copies"}`;
+  return note(reason ? `${state} (${words(reason)})` : state);
+}
+
 const readiness = (entry) => `Ready on ${number(entry.completeCount)} of ${count(entry.nodeCount, "selected node")}`;
 
 function holders({ nodes, nodeCount }, summary, describe) {
@@ -69,8 +74,10 @@ const imageTable = new PagedTable({
       title: "In the cluster",
       style: "name",
       key: (image) => image.nodeCount ?? 0,
-      cell: (image) =>
+      cell: (image) => [
         image.nodes ? holders(image, copies(image), (holder) => percent(holder.residentBytes, image.rawBytes)) : "–",
+        image.retention && retained(image.retention),
+      ],
     },
     { title: "Chunks on this node", style: "graphic", cell: chunkMap },
   ],
