@@ -15,6 +15,7 @@ package final class RetentionMetrics: Sendable {
             "chunkd_retention_images",
             "Images that this node has used or holds, by their copies on holders and the reason for missing ones.",
             labels: [MetricLabel("copies", upTo: 16), MetricLabel("reason", upTo: 16)])
+        images["2", "none"].set(0)
         budgetBytes = registry.gauge("chunkd_retention_budget_bytes", "The value of cluster.retain.")
         usedBytes = registry.gauge("chunkd_retention_used_bytes", "Bytes that this node retains for the cluster.")
     }

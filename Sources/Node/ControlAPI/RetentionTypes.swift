@@ -3,7 +3,7 @@ package struct ImageRetention: Codable, Equatable, Sendable {
     /// The number of holders that have its rarest segment.
     package var copies: Int
     package var wantedCopies: Int
-    /// Raw bytes that have all wanted copies.
+    /// Raw bytes that have at least one copy.
     package var retainedBytes: UInt64
     /// Why copies are missing: a code of docs/reference/status.md, "Retention". Nil if none is.
     package var reason: String?

@@ -10,6 +10,7 @@ struct PreheatSelection: Equatable {
         let image: Reference
         /// Nil while the node's labels are unknown.
         var isSelected: Bool?
+        var isRetained: Bool = false
 
         /// Whether the reference may resolve to another image later. A digest or a full commit hash cannot.
         var canMove: Bool { image.digest == nil && !(image.isHub && HubRevision.isGitID(image.tag ?? "")) }
@@ -30,12 +31,13 @@ struct PreheatSelection: Equatable {
         var positions: [String: Int] = [:]
         for entry in settings.images + (files.entries ?? []) {
             let name: String = ImageResolver.canonical(entry.image)
-            let isSelected: Bool? = entry.selects(labels: labels, zone: zone)
+            let isSelected: Bool? = entry.isOnlyRetained ? false : entry.selects(labels: labels, zone: zone)
             guard let position: Int = positions[name] else {
                 positions[name] = items.count
-                items.append(Item(name: name, image: entry.image, isSelected: isSelected))
+                items.append(Item(name: name, image: entry.image, isSelected: isSelected, isRetained: entry.isRetained))
                 continue
             }
+            if entry.isRetained { items[position].isRetained = true }
             if items[position].isSelected != true, isSelected != false { items[position].isSelected = isSelected }
         }
     }

@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkCore
+import Cluster
 import Concurrency
 import ControlAPI
 import FetchScheduling
@@ -30,6 +31,8 @@ actor Preheater {
 
     private let images: ImageService
     private let prefetcher: Prefetcher
+    private let retainer: Retainer
+    private let retainedDownloads = KeyedSemaphore(each: maxAttempts, all: maxAttempts)
     private let startup: PreheatStartup
     private let ledgerPath: String
     private let zone: String
@@ -44,6 +47,8 @@ actor Preheater {
     private var isSaveFailing: Bool = false
     private var jobs: [String: PreheatJob] = [:]
     private var attempts: [String: Attempt] = [:]
+    /// The entries with `retain` that are assigned to this node.
+    private var retained: [String: (entry: RetainedEntry, task: Task<Void, Never>)] = [:]
     private var nextAudit: Duration = .zero
     private var hasJoined: Bool = false
 
@@ -59,6 +64,7 @@ actor Preheater {
         prefetcher = Prefetcher(
             images: images, fetchQueue: images.dependencies.fetchQueue, registry: images.dependencies.registry,
             events: images.dependencies.metrics.events, stateDirectory: settings.stateDirectory)
+        retainer = Retainer(prefetcher, settings)
     }
 
     /// Restores the holds. Call it before anything can evict an image.
@@ -83,6 +89,7 @@ actor Preheater {
             let generation: UInt64 = changes.generation
             await loadList()
             if await audit(), hasJoined { startAttempts() }
+            if hasJoined { assignRetained() }
             publish()
             await save()
             let isIdle: Bool = selection.items.isEmpty && settings.preheat.file.isEmpty
@@ -90,6 +97,7 @@ actor Preheater {
         }
         joining.cancel()
         for attempt in attempts.values { attempt.task.cancel() }
+        for (_, task) in retained.values { task.cancel() }
         await save()
     }
 
@@ -97,6 +105,7 @@ actor Preheater {
     func reload(_ settings: AgentSettings) {
         self.settings = settings
         for name in jobs.keys { jobs[name]?.expedite() }
+        for (entry, _) in retained.values { entry.job.withLock { $0.expedite() } }
         changes.wake()
     }
 
@@ -171,6 +180,20 @@ actor Preheater {
             !$0.isPartial && $0.residentCount == $0.chunkCount
         }
         return Dictionary(complete.map { ($0.manifest, $0.rawSize) }, uniquingKeysWith: { first, _ in first })
+    }
+
+    private var assignedNames: Set<String> {
+        images.dependencies.cluster?.assignedReferences(among: selection.items.filter(\.isRetained).map(\.name)) ?? []
+    }
+
+    /// Starts and ends the work on entries with `retain`, as the list and the holders change.
+    private func assignRetained() {
+        let names: Set<String> = assignedNames
+        for name in Set(retained.keys).subtracting(names) { retained.removeValue(forKey: name)?.task.cancel() }
+        for item in selection.items where names.contains(item.name) && retained[item.name] == nil {
+            let entry = RetainedEntry(item, retainer, downloads: retainedDownloads)
+            retained[item.name] = (entry, Task { await entry.run { await self.settings.preheat.refresh } })
+        }
     }
 
     // MARK: - Downloads
@@ -272,14 +295,22 @@ actor Preheater {
         }
     }
 
+    private func ownStatus(of item: PreheatSelection.Item) -> PreheatStatus {
+        if let job = jobs[item.name] { return job.status }
+        if item.isSelected == false { return PreheatStatus(reference: item.name, state: .notSelected) }
+        return PreheatStatus(
+            reference: item.name, state: .pending,
+            error: "waiting for this node's labels in \(settings.preheat.labelsFile)")
+    }
+
     private func publish() {
         collectProgress()
+        let assigned: Set<String> = assignedNames
         let statuses: [PreheatStatus] = selection.items.map { item in
-            if let job = jobs[item.name] { return job.status }
-            if item.isSelected == false { return PreheatStatus(reference: item.name, state: .notSelected) }
-            return PreheatStatus(
-                reference: item.name, state: .pending,
-                error: "waiting for this node's labels in \(settings.preheat.labelsFile)")
+            let own: PreheatStatus = ownStatus(of: item)
+            guard assigned.contains(item.name), own.state == .ready || own.state == .notSelected else { return own }
+            return retained[item.name]?.entry.job.withLock { $0.status }
+                ?? PreheatStatus(reference: item.name, state: .pending)
         }
         images.preheat.publish(ledger.images, PreheatReport(images: statuses, error: files.error?.description))
         let metrics: AgentMetrics = images.dependencies.metrics

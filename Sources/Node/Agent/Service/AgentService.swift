@@ -21,6 +21,7 @@ package final class AgentService: ControlService {
     private let mounter: Mounter
     private let administration: ImageAdministration
     private let prefetcher: Prefetcher
+    private let retainer: Retainer
     private let verifier: Verifier
     private let drainer: Drainer
     private let traces: TraceRecorder
@@ -56,6 +57,7 @@ package final class AgentService: ControlService {
         prefetcher = Prefetcher(
             images: images, fetchQueue: fetchQueue, registry: node.registry, events: events,
             stateDirectory: settings.stateDirectory)
+        retainer = Retainer(prefetcher, settings)
         verifier = Verifier(images: images, gate: gate, fetchQueue: fetchQueue, logger: node.logger)
         drainer = Drainer(
             images: images, gate: gate, fetchQueue: fetchQueue, cluster: cluster, events: events, logger: node.logger)
@@ -135,6 +137,10 @@ package final class AgentService: ControlService {
         -> PrefetchReply
     {
         try await answering { try await prefetcher.prefetch(request, progress: progress) }
+    }
+    package func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply
+    {
+        try await answering { try await retainer.retain(request, progress: progress) }
     }
     package func verify(_ request: VerifyRequest, progress: @escaping ControlCall.Progress) async throws -> VerifyReply
     {

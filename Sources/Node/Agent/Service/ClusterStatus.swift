@@ -28,10 +28,15 @@ struct ClusterStatus: Sendable {
             }
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: PreheatReport = images.preheat.report
-            return LocalStatus(
+            var local = LocalStatus(
                 stat: await status.stat(preheat: preheat), preheat: preheat.images, freeBytes: free,
                 plainPullBytes: images.dependencies.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
+            if let summary: RetentionSummary = await images.retention?.summary() {
+                local.budget = RetentionBudget(summary)
+                local.retention = summary.images.mapValues { ImageRetention($0) }
+            }
+            return local
         }
         surveyor = Surveyor(cluster: images.dependencies.cluster, registry: images.dependencies.registry) {
             if let local = try? await flights.begin(true, collect).flight.wait(atMost: Self.statusTimeout) {
@@ -54,8 +59,13 @@ struct ClusterStatus: Sendable {
             images: try images.map { DigestPrefix($0) == nil ? ImageResolver.canonical(try Reference($0)) : $0 })
     }
 
-    /// Samples the download counters until it is cancelled.
+    /// Samples the download counters and the state of retention until it is cancelled.
     func recordHistory() async {
-        while (try? await Task.sleep(for: Self.sampleInterval)) != nil { surveyor.record(status.downloads) }
+        while (try? await Task.sleep(for: Self.sampleInterval)) != nil {
+            surveyor.record(status.downloads)
+            let summary: RetentionSummary? = await status.images.retention?.summary()
+            status.images.dependencies.metrics.retention.set(
+                summary.map { RetentionBudget($0) }, images: summary?.images.values.map { ImageRetention($0) } ?? [])
+        }
     }
 }

@@ -15,6 +15,10 @@ package struct LocalStatus: Sendable {
     let freeBytes: UInt64
     let plainPullBytes: UInt64
     let installerReason: String
+    /// Nil unless this node knows of a holder.
+    package var budget: RetentionBudget?
+    /// By manifest digest.
+    package var retention: [Digest: ImageRetention] = [:]
 
     package init(
         stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64, plainPullBytes: UInt64 = 0,
@@ -98,6 +102,7 @@ extension NodeReport {
         summary.freeBytes = status.freeBytes
         (summary.engine, summary.kernelDefect) = (stat.reads.engine ?? "", stat.reads.kernelDefect ?? "")
         summary.installerReason = status.installerReason
+        summary.budget = status.budget.map { Budget(bytes: $0.budgetBytes, usedBytes: $0.usedBytes) }
         summary.imageCount = UInt64(stat.images.count)
         summary.problems = Set((stat.problems ?? []).map(\.code)).sorted()
 
@@ -116,6 +121,11 @@ extension NodeReport {
                 image.manifest = local.manifestDigest
                 // The same manifest may also have been pulled from a private repository.
                 image.references = local.references.filter { (try? Reference($0))?.name == repository }
+            }
+            image.retention = status.retention[local.manifestDigest].map {
+                Retention(
+                    copies: UInt8(clamping: $0.copies), wantedCopies: UInt8(clamping: $0.wantedCopies),
+                    retainedBytes: $0.retainedBytes, reason: $0.reason ?? "")
             }
             images.append(image)
         }

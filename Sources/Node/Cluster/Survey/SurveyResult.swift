@@ -97,7 +97,19 @@ struct SurveyResult: Sendable {
         row.counters.freeBytes = summary.freeBytes
         row.topPeers = summary.peers.map { PeerTraffic(node: $0.source, bytes: $0.bytes) }
         row.unlistedImages = node.unlistedImages
+        if summary.isHolder, let budget = summary.budget {
+            row.retention = RetentionBudget(budgetBytes: budget.bytes, usedBytes: budget.usedBytes)
+        }
         return row
+    }
+
+    private static func row(_ retention: NodeReport.Retention?) -> ImageRetention {
+        guard let retention else {
+            return ImageRetention(copies: 0, wantedCopies: 0, retainedBytes: 0, reason: "not_requested")
+        }
+        return ImageRetention(
+            copies: Int(retention.copies), wantedCopies: Int(retention.wantedCopies),
+            retainedBytes: retention.retainedBytes, reason: retention.reason.isEmpty ? nil : retention.reason)
     }
 
     /// Every reported or looked-up image with its names, but without nodes.
@@ -133,10 +145,12 @@ struct SurveyResult: Sendable {
     private func images(_ named: [WireID: ClusterImage]) -> [ClusterImage] {
         let total: Int = named.keys.reduce(0) { $0 + (tally.images[$1]?.holders.count ?? 0) }
         let limit: Int = total <= Self.maxRows ? total : Self.maxRows / named.count
+        let hasRetention: Bool = tally.nodes.contains { $0.summary.budget != nil }
         let rows: [ClusterImage] = named.compactMap { id, image in
             guard let holders = tally.images[id]?.holders else { return nil }
             var row: ClusterImage = image
             (row.nodeCount, row.completeCount) = (holders.count, holders.count(where: \.isComplete))
+            if hasRetention { row.retention = Self.row(tally.images[id]?.retention) }
             row.nodes = holders.sorted { $0.residentBytes < $1.residentBytes }.prefix(limit)
                 .map { ImageHolder(node: tally.nodes[Int($0.node)].name, residentBytes: $0.residentBytes) }
             row.nodes.sort { ($0.residentBytes, $0.node) < ($1.residentBytes, $1.node) }
