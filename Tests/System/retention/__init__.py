@@ -1,0 +1,1 @@
+"""Holders keep images and models while the nodes that use them come and go."""

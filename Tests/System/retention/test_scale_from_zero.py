@@ -1,0 +1,67 @@
+"""The first node of the morning needs only the holders."""
+
+import pytest
+import rig
+from fleet.scene import MEBIBYTE, equal
+from fleet.test_traces import REPLAYS, traced
+
+from .pools import eventually
+
+
+def test_prepared_rollout(pools):
+    """The image is never mounted before its first, lazy start."""
+    holders, image = pools.add_holders(2), pools.app(mebibytes=10)
+    reply = pools.retain(pools.add(), image.reference)
+    equal((reply["download"]["manifestDigest"], reply["retention"]["copies"]), (image.manifest, 2))
+    equal([line for node in pools.nodes for line in node.new_problems() if "retain" in line or "retention" in line], [])
+    pools.night(holders[0])
+    pools.check_morning(image)
+
+
+@pytest.mark.long
+def test_use_alone_retains(pools):
+    """The large layer exceeds each holder's budget, and the worker vanishes without a drain."""
+    holders, worker, image = pools.add_holders(3, "140MiB"), pools.add(), pools.app(mebibytes=150)
+    size = sum(len(content) for layer in image.layers for content in pools.files[layer.diff_id].values())
+    pools.run(worker, image)
+    pools.await_state(image.manifest)
+    assert (sent := pools.registry.sent[image.layers[0].digest]) <= 1.01 * len(image.layers[0].blob), f"the registry sent {sent} bytes"
+    shares = [pools.stored(holder) for holder in holders]
+    assert max(shares) <= 140 * MEBIBYTE and sum(shares) <= 2.2 * size, f"shares of {size} bytes: {shares}"
+
+    pools.night()
+    text = holders[0].text("images", "--cluster")
+    assert all(part in text for part in (image.reference, "2 copies", "140 MiB")), text
+    eventually("the metric", lambda: holders[0].metric('chunkd_retention_images{copies="2",reason="none"}'), lambda count: count >= 1)
+
+    pools.night(holders[0])
+    peers = pools.check_morning(image).request("/v1/peers")["peers"]
+    received = {peer["name"]: peer["receivedBytes"] for peer in peers}
+    assert all(received[holder.name] > MEBIBYTE for holder in pools.holders), f"not all holders have sent: {received}"
+
+
+@pytest.mark.long
+def test_drain_leaves_data_index_and_trace(pools):
+    holders, worker, image = pools.add_holders(3), pools.add(), pools.app()
+    worker.containerd.pull(image)
+    with worker.containerd.container(image) as container:
+        pools.check_files(container.root, image)
+        rig.until(60, "the worker learns a trace", lambda: any(traced(worker, image, image.layers[0])))
+    pools.drain(worker)
+    pools.night(holders[0])
+    node = pools.check_morning(image)
+    eventually("the learned trace is replayed", lambda: node.metric(REPLAYS), bool, 30)
+
+
+@pytest.mark.long
+def test_beside_an_older_node(pools, previous):
+    old = pools.add(previous)
+    holders, worker, image = pools.add_holders(3), pools.add(), pools.app()
+    pools.retain(worker, image.reference)
+    for node in (old, holders[0]):
+        equal(pools.view(node)["unanswered"], [])
+    pools.fleet.remove(worker)
+    pools.registry.sent.clear()
+    pools.run(old, image)
+    pools.check_not_downloaded(*image.layers, nodes=len(pools.nodes))
+    pools.run(old, pools.app("other", 1))
