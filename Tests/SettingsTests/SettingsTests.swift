@@ -339,6 +339,15 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(mirror.listen.description == "127.0.0.1:4712" && mirror.quotaBytes == 10 << 30)
     }
 
+    @Test func aNodeThatIsOnlyAMirrorHasOneAndNoSnapshotter() throws {
+        #expect(try load("--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*").mirror.isOnly)
+        #expect(throws: SettingsError.self) { try load("--mirror-only=true") }
+        #expect(throws: SettingsError.self) {
+            try load(
+                "--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*", "--snapshotter-enabled=true")
+        }
+    }
+
     @Test("registries are names as references have them, each once")
     func registries() throws {
         let settings = try load(

@@ -86,6 +86,7 @@ package final class AgentRuntime: Sendable {
         self.logger = logger
         let metrics = AgentMetrics()
         self.metrics = metrics
+        if settings.mirror.isOnly { metrics.mirrorOnly.set(1) }
         let directory = settings.stateDirectory + "/agent"
         try Directory.create(directory, mode: 0o700)
         let content = try ContentStore(directory: directory + "/content")
@@ -102,7 +103,9 @@ package final class AgentRuntime: Sendable {
             configuration: configuration.registry, budget: budget, observer: metrics.observe)
         let fetchQueue = self.fetchQueue
         let spans = SpanRecorder()
-        gate = try GateClient(path: settings.gateSocket, arena: arena, fetchQueue: fetchQueue, logger: logger)
+        gate = try GateClient(
+            path: settings.gateSocket, isAbsent: settings.mirror.isOnly, arena: arena, fetchQueue: fetchQueue,
+            logger: logger)
         // These metrics are on the metrics page even when cluster or mirror is off.
         let (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         cluster =
@@ -247,7 +250,7 @@ package final class AgentRuntime: Sendable {
             onShortage: onShortage)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
-        await mirror?.run(waitsForImages: false, onShortage: onShortage)
+        await mirror?.run(waitsForImages: false, socket: PodEnvironment().mirrorSocket, onShortage: onShortage)
         await hubServer?.run(onShortage: onShortage)
         try gate.start()
         logger.info(

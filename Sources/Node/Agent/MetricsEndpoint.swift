@@ -39,7 +39,7 @@ final class MetricsEndpoint: Sendable {
                 onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage,
                 pages: [ControllerProtocol.startupPath: startup]
             ) {
-                if gate.current == nil { return .notReady(reason: "no connection to chunkgate") }
+                if gate.isUnavailable { return .notReady(reason: "no connection to chunkgate") }
                 return cluster?.missingIdentity.map { .notReady(reason: "no usable certificate: \($0)") } ?? .ready
             }
             telemetry.withLock { $0 = server }

@@ -48,7 +48,7 @@ final class NodeStartup: Sendable {
     }
 
     private var ownObstacle: String? {
-        if gate.current == nil { return "no connection to chunkgate" }
+        if gate.isUnavailable { return "no connection to chunkgate" }
         guard let step = step.withLock({ $0 }) else { return nil }
         let cause: String? = cluster?.issuerProblem.withLock { $0 } ?? cluster?.missingIdentity
         return step + (cause.map { ": " + $0 } ?? "")

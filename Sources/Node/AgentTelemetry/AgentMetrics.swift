@@ -28,6 +28,7 @@ package final class AgentMetrics: Sendable {
     package let umountErrors: MetricFamily<Counter>
     package let quarantines: Gauge
     package let gateConnected: Gauge
+    package let mirrorOnly: Gauge
     package let pending: MetricFamily<Gauge>
     let gate: [GateProtocol.Counter: Counter]
     let gateGauges: [GateProtocol.Counter: Gauge]
@@ -108,6 +109,7 @@ package final class AgentMetrics: Sendable {
             "chunkd_umount_errors_total", "Unmounts that were refused or failed.", labels: [reasons])
         quarantines = registry.gauge("chunkd_quarantined_blobs", "Blobs whose source sent corrupt data.")
         gateConnected = registry.gauge("chunkd_gate_connected", "1 while connected to chunkgate.")
+        mirrorOnly = registry.gauge("chunkd_mirror_only", "1 on a node that runs without chunkgate.")
         pending = registry.gauges(
             "chunkd_pending_chunks", "Requested chunks that are still pending.",
             labels: [MetricLabel("rank", values: ["demand", "speculative"])])

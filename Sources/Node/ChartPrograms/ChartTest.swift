@@ -62,7 +62,9 @@ struct ChartTest: Sendable {
             let line = metrics.split(separator: "\n").first { $0.hasPrefix(name + " ") }
             return line.flatMap { Double($0.dropFirst(name.count + 1)) }.flatMap { Int(exactly: $0) } ?? 0
         }
-        guard value("chunkd_gate_connected") == 1 else { return "the agent is not connected to chunkgate" }
+        guard value("chunkd_gate_connected") == 1 || value("chunkd_mirror_only") == 1 else {
+            return "the agent is not connected to chunkgate"
+        }
         let alive = value(#"chunkd_cluster_members{state="alive"}"#)
         return alive < members ? "sees \(alive) of \(members) nodes; run chunkctl doctor there" : nil
     }

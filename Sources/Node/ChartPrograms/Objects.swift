@@ -83,6 +83,8 @@ struct Pod: Decodable, Sendable {
 
     /// The uninstaller's mark on the agents' pods.
     static let leavingAnnotation: String = "chunkd.dev/leaving"
+    /// The chart's mark on those that install nothing.
+    static let mirrorOnlyAnnotation: String = "chunkd.dev/mirror-only"
 
     let metadata: Metadata
     let spec: Spec?
@@ -97,6 +99,7 @@ struct Pod: Decodable, Sendable {
     var containers: [Container] { status?.containerStatuses ?? [] }
     var isReady: Bool { status?.conditions?.contains { $0.type == "Ready" && $0.status == "True" } ?? false }
     var isUnschedulable: Bool { status?.conditions?.contains { $0.reason == "Unschedulable" } ?? false }
+    var isMirrorOnly: Bool { metadata.annotations?[Self.mirrorOnlyAnnotation] == "true" }
     var isLeaving: Bool { metadata.annotations?[Self.leavingAnnotation] == "true" }
 
     /// Starts the installer's termination message on a node that another attempt would not set up either.
@@ -167,6 +170,7 @@ struct DaemonSet: Decodable, Sendable {
     let status: Status?
 
     var selector: String { spec.selector.matchLabels.map { "\($0)=\($1)" }.sorted().joined(separator: ",") }
+    var isMirrorOnly: Bool { spec.template?.metadata?.annotations?[Pod.mirrorOnlyAnnotation] == "true" }
     /// Whether its status describes its current spec.
     var isObserved: Bool { (status?.observedGeneration ?? 0) >= (metadata.generation ?? 0) }
 }

@@ -73,6 +73,9 @@ package struct PodEnvironment: Sendable {
 
     package var zone: String? { text(of: Self.zoneFile) }
 
+    /// Where the container `relay` of a mirror-only node expects the mirror.
+    package var mirrorSocket: String? { self["MIRROR_SOCKET"] }
+
     /// Nil outside the chart's pod. Its file is in memory, so an event loop may ask.
     package var installation: InstallerStatus? {
         guard Directory.exists(root + Self.sharedDirectory) else { return nil }

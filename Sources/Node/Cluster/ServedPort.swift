@@ -86,7 +86,7 @@ package final class ServedPort: Sendable {
             }
             metrics.serving.listening[name.rawValue].set(1)
             state.withLock { $0.failure = nil }
-            reserve(channel)
+            if channel.localAddress?.port != nil { reserve(channel) }
             let wasUnavailable: Bool = isTold.exchange(false, ordering: .relaxed)
             if wasUnavailable { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel

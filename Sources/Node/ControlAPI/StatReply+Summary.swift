@@ -8,7 +8,7 @@ extension StatReply {
     package var derivedProblems: [HealthProblem] {
         let checks: [(isFound: Bool, code: String, message: String)] = [
             (integrity.integrityGap, "integrity_gap", "readers of tainted images may have seen wrong data"),
-            (!gateConnected, "gate_unavailable", "chunkgate is not connected"),
+            (!gateConnected && mirrorOnly != true, "gate_unavailable", "chunkgate is not connected"),
             (!integrity.quarantined.isEmpty, "quarantined", "an image is quarantined: its registry sent corrupt data"),
             (
                 reads.oldestBlockedSeconds >= Self.slowReadSeconds, "reads_blocked",

@@ -131,6 +131,8 @@ package struct ScrubStat: Codable, Equatable, Sendable {
 package struct StatReply: Codable, Equatable, Sendable {
     package var uptimeSeconds: Double = 0
     package var gateConnected = false
+    /// True on a node that runs without chunkgate; otherwise nil.
+    package var mirrorOnly: Bool?
     package var gateRestarts: UInt64 = 0
     package var reads = ReadStat()
     /// Bytes from all `sources` outside the node.

@@ -173,6 +173,7 @@ package final class ImageService: Sendable {
     package func maintain() async {
         exchange?.dropExpired()
         exchange?.kept?.maintain()
+        if dependencies.gate.isAbsent { await space.keepFree() }
         guard sync.isSynced else { return }
         await recorder.noteUses(of: table.images(using: await dependencies.fetchQueue.snapshot().used))
         if let counters = await toleratingAbsence(

@@ -2,6 +2,7 @@ import AgentTelemetry
 import Cluster
 import Concurrency
 import ControlAPI
+import Glibc
 import HTTPServing
 import HTTPTransfer
 import Images
@@ -123,26 +124,42 @@ package final class MirrorEndpoint: Sendable {
 
     /// Serves until `stop`. The cluster must be running.
     /// - Parameter waitsForImages: whether to return only once the images of an earlier process are shared again.
-    package func run(waitsForImages: Bool = true, onShortage: @escaping @Sendable () -> Void = {}) async {
+    /// - Parameter socket: where to listen if a relay has the port.
+    package func run(
+        waitsForImages: Bool = true, socket: String? = nil, onShortage: @escaping @Sendable () -> Void = {}
+    ) async {
         dependencies.downloader.offerToPulls(service)
         if dependencies.cache.contentStore != nil { followContentStore() }
         let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
         await servedPort.open { [self] in
-            let server = try await HTTPServer.start(
-                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, policy: .mirror,
-                onLoss: dependencies.metrics.serving.losses(at: .mirror), onShortage: onShortage,
-                respond: PrefixedResponder(service).respond)
+            let server = try await listen(socket: socket, onShortage: onShortage)
             self.server.withLock { $0 = server }
             return server.channel
         }
         dependencies.logger.info(
             "mirroring registries",
             metadata: [
-                "address": "\(settings.listen.host):\(port)",
+                "address": .string(socket ?? "\(settings.listen.host):\(port)"),
                 "registries": "\(settings.registries.joined(separator: ","))",
             ])
+    }
+
+    private func listen(socket: String?, onShortage: @escaping @Sendable () -> Void) async throws -> HTTPServer {
+        guard let socket else {
+            return try await HTTPServer.start(
+                host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, policy: .mirror,
+                onLoss: dependencies.metrics.serving.losses(at: .mirror), onShortage: onShortage,
+                respond: PrefixedResponder(service).respond)
+        }
+        unlink(socket)
+        let file: File = try StreamListener.bind(path: socket)
+        // The relay is in the agent's group.
+        try retrying("chmod", socket) { chmod(socket, 0o660) }
+        return try await HTTPServer.start(
+            socket: try StreamListener.duplicate(file), group: EventLoops.mirror, policy: .mirror,
+            respond: PrefixedResponder(service).respond)
     }
 
     /// The bound port; 0 while there is none.

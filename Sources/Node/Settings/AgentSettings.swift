@@ -240,6 +240,8 @@ package struct AgentSettings: Equatable, Sendable {
     /// The mirror of registries for OCI images.
     package struct Mirror: Equatable, Sendable {
         package var enabled = false
+        /// Whether the node has no chunkgate.
+        package var isOnly = false
         /// A loopback address.
         package var listen = ListenAddress(host: "127.0.0.1", port: 4712)
         /// `HOST[:PORT]` as in references, in order, each once.

@@ -76,6 +76,11 @@ package struct SettingsLoader: Sendable {
                 .contradiction, key: "fetch.deadline", origin: origin,
                 "expected less than gate.deadline (\(settings.gate.deadline)), found \(settings.fetch.deadline)")
         }
+        if settings.mirror.isOnly, !settings.mirror.enabled || settings.snapshotter.enabled {
+            throw SettingsError(
+                .contradiction, key: "mirror.only", origin: origin,
+                "expected mirror.enabled to be true, and snapshotter.enabled to be false")
+        }
         if settings.mirror.enabled, settings.mirror.registries.isEmpty {
             throw SettingsError(
                 .contradiction, key: "mirror.registries", origin: origin,

@@ -280,6 +280,9 @@ package enum SettingsTable {
         .bool(
             "mirror.enabled", \.mirror.enabled, false,
             "Serve the layers of OCI images to containerd, from peers first."),
+        .bool(
+            "mirror.only", \.mirror.isOnly, false,
+            "Run without chunkgate: serve the mirror and peers, and mount nothing."),
         .loopback("mirror.listen", \.mirror.listen, "127.0.0.1:4712", "Loopback address to serve the mirror on."),
         .registries(
             "mirror.registries", \.mirror.registries, "Registries to mirror, `HOST[:PORT]`, or `*` for all."),

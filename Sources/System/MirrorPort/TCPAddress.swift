@@ -42,6 +42,23 @@ package struct TCPAddress: Equatable, Sendable {
         return file
     }
 
+    /// Returns a blocking socket, whose connections send without delay.
+    package func listen() throws(SystemError) -> File {
+        let type = Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue)
+        let file = File(owning: try retrying("socket") { socket(family, type, 0) })
+        var on: Int32 = 1
+        for (level, option) in [(SOL_SOCKET, SO_REUSEADDR), (Int32(IPPROTO_TCP), TCP_NODELAY)] {
+            try retrying("setsockopt") { setsockopt(file.descriptor, level, option, &on, 4) }
+        }
+        let code = raw.withUnsafeBytes { bytes in
+            let address = bytes.baseAddress?.assumingMemoryBound(to: sockaddr.self)
+            return bind(file.descriptor, address, socklen_t(bytes.count)) == 0 ? 0 : errno
+        }
+        guard code == 0 else { throw SystemError(code, "bind", "port \(port)") }
+        try StreamListener.listen(file)
+        return file
+    }
+
     /// Whether a socket is connected or still connecting to this address. getpeername(2) would miss the latter.
     package func isPeer(of file: File) -> Bool {
         let expected = raw

@@ -174,7 +174,8 @@ package final class AgentService: ControlService {
     package func doctor() async throws -> DoctorReply {
         async let remote = services.checks()
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
-        let installer: [DoctorCheck] = status.pod.installation.map { [$0.check] } ?? []
+        // chunkctl shows the checks of a mirror-only node's relay.
+        let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
         return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }

@@ -40,7 +40,7 @@ struct Doctor {
                     advice: "check the registry's storage and every cache in front of it; see docs/operate/alerts.md"
                 ))
         let counters = try? await gate.counters()
-        checks.append(integrityCheck(counters))
+        if !gate.isAbsent { checks.append(integrityCheck(counters)) }
         if let counters {
             checks += [engineCheck(counters), KernelDoctor.check(counters)]
             if let check = KernelDoctor.fuseCheck(counters, release: HostSystem.release) { checks.append(check) }
@@ -54,7 +54,8 @@ struct Doctor {
     }
 
     private func gateCheck() -> DoctorCheck {
-        gate.current != nil
+        if gate.isAbsent { return DoctorCheck(name: "gate", status: .ok, found: "none: this node is only a mirror") }
+        return gate.current != nil
             ? DoctorCheck(name: "gate", status: .ok, found: "connected to \(gateSocket)")
             : DoctorCheck(
                 name: "gate", status: .fail, found: "no connection to \(gateSocket)",

@@ -18,14 +18,14 @@ struct Drainer {
 
     func drain(_ request: DrainRequest, progress: @escaping ControlCall.Progress) async throws -> DrainReply {
         let start = Monotonic.now
-        try await images.sync.waitUntilSynced()
+        if !gate.isAbsent { try await images.sync.waitUntilSynced() }
         // Holders copy from this node until it departs.
         if cluster?.retention.holders().isEmpty == true { cluster?.stopServing() }
         events.note(.draining, cluster?.own.text ?? "this node")
         logger.notice("draining", metadata: ["hydrate": "\(request.hydrate)"])
         let mounted = try await gate.list().filter(\.mounted)
         var outcome = BulkJob.Outcome()
-        if request.hydrate {
+        if request.hydrate, !gate.isAbsent {
             let keys = await images.table.keys(of: mounted.map(\.manifest))
             let blobs = mounted.flatMap(\.blobs)
             let (chunks, bytes) = blobs.reduce((UInt64(0), UInt64(0))) { sum, blob in

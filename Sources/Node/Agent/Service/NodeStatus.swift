@@ -39,7 +39,7 @@ final class NodeStatus: Sendable {
     }
 
     func list() async throws -> ImagesReply {
-        try await images.sync.waitUntilSynced()
+        if !gate.isAbsent { try await images.sync.waitUntilSynced() }
         let preheat: PreheatReport = images.preheat.report
         var reply = ImagesReply(images: try await summaries(), preheat: preheat == PreheatReport() ? nil : preheat)
         reply.downloads = images.downloads.all
@@ -62,6 +62,7 @@ final class NodeStatus: Sendable {
         var reply = StatReply()
         reply.uptimeSeconds = started.secondsElapsed
         reply.gateConnected = gate.current != nil
+        reply.mirrorOnly = gate.isAbsent ? true : nil
         reply.sources = metrics.sources
         let outside = reply.sources.filter { $0.source != "local" }
         reply.bytesFetched = outside.reduce(0) { $0 + $1.bytes }

@@ -14,6 +14,7 @@ struct ResidencyMaps: Sendable {
 
     func all() async throws -> ResidencyReply {
         let gate: GateClient = images.dependencies.gate
+        if gate.isAbsent { return ResidencyReply(images: []) }
         // Handles are valid only on the connection that listed them.
         guard let connection = gate.current else { throw AgentError(.gateAway, "chunkgate is not connected") }
         let list: [GateProtocol.ImageInfo] = try await gate.list()

@@ -12,6 +12,7 @@ extension PodEnvironment {
         guard let status = installation, status.state != .done else { return own }
         if [.incomplete, .failed].contains(status.state) { return ControllerProtocol.refused + status.reason }
         if let own { return own }
+        if mirrorSocket != nil { return "waiting for the relay (kubectl logs POD -c relay)" }
         if (1...Self.maxQueryBytes).contains(query.utf8.count) {
             tolerating("cannot tell the installer that the node is waiting") {
                 try Directory.replaceFile(root + runDirectory + "/awaited", Array(query.utf8))

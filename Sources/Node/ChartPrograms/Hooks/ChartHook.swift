@@ -7,7 +7,8 @@ import Settings
 /// matches the pods of all. Helm's `--timeout` bounds each job.
 ///
 /// - `pulled`, before an upgrade or rollback: checks CONFIGURATION, and waits until the pods have pulled their image.
-///   Then it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
+///   The nodes that match MIRROR_NODES, a label selector, then leave if they are not mirror-only yet.
+///   Last, it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
 /// - `unblock`, after either: lets the rollout go past those nodes.
 /// - `leave`, before an uninstall: has each node complete its images and return to overlayfs.
 struct ChartHook: Sendable {
@@ -86,12 +87,10 @@ struct ChartHook: Sendable {
         // The uninstaller outlives an interrupted Helm, and would patch again if its pod were replaced.
         if let first = agents.first { await delete("\(jobsPath)/\(first)-leave") }
         let skipped = try await wait(for: .pulled, to: "pull the image").filter { $0.value != .unschedulable }
+        if let selector = pod["MIRROR_NODES"] { try await move(selector, from: agents) }
         for name in agents {
-            let set: DaemonSet
             // Argo CD also runs this before the first installation.
-            do { set = try await daemonSet(name) } catch let error as KubernetesError where error.status == 404 {
-                continue
-            }
+            guard let set = try await existingDaemonSet(name) else { continue }
             var sick: Set<String> = []
             _ = try await retrying {
                 try await client.list(Pod.self, at: podsPath, selector: set.selector) { pod in
@@ -105,6 +104,38 @@ struct ChartHook: Sendable {
                 try await patch(name, change)
             }
             try await disown(name)
+        }
+    }
+
+    /// Each round starts from what the API server has, since the Job's other pod does the same.
+    private func move(_ selector: String, from agents: [String]) async throws {
+        var reported: Set<String> = []
+        while true {
+            var sets: [DaemonSet] = []
+            for name in agents {
+                if let set = try await existingDaemonSet(name), !set.isMirrorOnly { sets.append(set) }
+            }
+            guard let first = sets.first else { return }
+            let ready: Set<String> = try await nodes(matching: selector) { $0.readiness == "True" }
+            let move: PoolMove = try await retrying {
+                var move = PoolMove(nodes: ready)
+                try await client.list(Pod.self, at: podsPath, selector: first.selector) { move.note($0) }
+                return move
+            }
+            let desired: Int = sets.reduce(0) { $0 &+ ($1.status?.desiredNumberScheduled ?? 0) }
+            if move.isOver(desired: desired) { return }
+            if !move.waiting.isSubset(of: reported) {
+                say(
+                    "waiting for nodes to complete their images (kubectl logs POD -c gate): \(Self.abridged(move.waiting))"
+                )
+                reported.formUnion(move.waiting)
+            }
+            if sets.allSatisfy({ $0.stayingPatch != nil && $0.isObserved }) {
+                for name in move.outdated { await delete("\(podsPath)/\(KubernetesClient.escaped(name))") }
+            } else if !move.outdated.isEmpty {
+                for set in sets { try await patch(KubernetesClient.escaped(set.metadata.name), DaemonSet.movingPatch) }
+            }
+            try await Task.sleep(for: .seconds(1 + max(0, desired) / 100))
         }
     }
 
@@ -134,7 +165,9 @@ struct ChartHook: Sendable {
         ] {
             await delete(path)
         }
-        for name in names { try await patch(name, DaemonSet.leavingPatch) }
+        for name in names where try await !daemonSet(name).isMirrorOnly {
+            try await patch(name, DaemonSet.leavingPatch)
+        }
         _ = try await wait(for: .left, to: "complete their images (kubectl logs POD -c gate)")
         try await warnAboutTaints()
     }
@@ -213,10 +246,18 @@ struct ChartHook: Sendable {
         try await retrying { try await client.fetch(DaemonSet.self, .init(.get, "\(daemonSetsPath)/\(name)")) }
     }
 
-    private func nodes(where isWanted: (Node) -> Bool) async throws -> Set<String> {
+    private func existingDaemonSet(_ name: String) async throws -> DaemonSet? {
+        do { return try await daemonSet(name) } catch let error as KubernetesError where error.status == 404 {
+            return nil
+        }
+    }
+
+    private func nodes(matching selector: String = "", where isWanted: (Node) -> Bool) async throws -> Set<String> {
         try await retrying {
             var found: Set<String> = []
-            try await client.list(Node.self, at: Node.path) { if isWanted($0) { found.insert($0.metadata.name) } }
+            try await client.list(Node.self, at: Node.path, selector: selector) {
+                if isWanted($0) { found.insert($0.metadata.name) }
+            }
             return found
         }
     }

@@ -5,14 +5,21 @@ extension DaemonSet {
     private static let sickAnnotation: String = "chunkd.dev/sick-nodes"
 
     /// All nodes get pods that only undo the installation. Their container `gate` becomes ready when that is done.
-    static let leavingPatch: String = """
+    static let leavingPatch: String = leaving(
+        strategy: #"{"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "100%", "maxSurge": 0}}"#)
+    /// The same, only for the nodes whose pods are deleted.
+    static let movingPatch: String = leaving(strategy: #"{"type": "OnDelete"}"#)
+
+    private static func leaving(strategy: String) -> String {
+        """
         {"spec": {
-          "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "100%", "maxSurge": 0}},
+          "updateStrategy": \(strategy),
           "template": {"metadata": {"annotations": {"\(Pod.leavingAnnotation)": "true"}}, "spec": {
             "initContainers": [{"name": "install", "env": [{"name": "LEAVING", "value": "true"}]}],
             "containers": [{"name": "gate", "env": [{"name": "LEAVING", "value": "true"}],
               "readinessProbe": {"exec": {"command": ["test", "-e", "/tmp/left"]}, "periodSeconds": 2}}]}}}}
         """
+    }
 
     /// Removes what `leavingPatch` added, which Helm would keep. Helm restores the strategy.
     var stayingPatch: String? {

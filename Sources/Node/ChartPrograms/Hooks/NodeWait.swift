@@ -35,6 +35,7 @@ struct NodeWait {
             if pod.containers.contains(where: { $0.imageID?.isEmpty == false }) { return .done }
             return pod.status?.phase == "Failed" ? .skipped(.rejected) : .waiting
         case .left:
+            if pod.isMirrorOnly { return .done }
             return pod.isLeaving && pod.containers.contains { $0.name == "gate" && $0.ready == true } ? .done : .waiting
         }
     }

@@ -30,6 +30,8 @@ package final class GateClient: Sendable {
 
     /// For one consumer.
     package let notices: AsyncStream<Notice>
+    /// Whether the node has no gate, and so no images. The client then never connects.
+    package let isAbsent: Bool
     private let publisher: AsyncStream<Notice>.Continuation
     private let path: String
     private let arena: Arena
@@ -41,8 +43,11 @@ package final class GateClient: Sendable {
     private let refusal = Mutex(false)
 
     /// Makes the client. `start` begins to connect.
-    package init(path: String, arena: Arena, fetchQueue: FetchEventQueue, logger: Logger) throws(SystemError) {
+    package init(path: String, isAbsent: Bool = false, arena: Arena, fetchQueue: FetchEventQueue, logger: Logger)
+        throws(SystemError)
+    {
         self.path = path
+        self.isAbsent = isAbsent
         self.arena = arena
         self.logger = logger
         self.fetchQueue = fetchQueue
@@ -50,7 +55,9 @@ package final class GateClient: Sendable {
         sending = try WorkQueue("gate-send", threads: 1)
     }
 
-    package func start() throws(SystemError) { try Thread.start("gate") { [self] in run() }.detach() }
+    package func start() throws(SystemError) {
+        if !isAbsent { try Thread.start("gate") { [self] in run() }.detach() }
+    }
 
     /// Ends the connection and the thread.
     package func stop() {
@@ -64,11 +71,14 @@ package final class GateClient: Sendable {
     /// The present connection; nil while there is none.
     package var current: GateConnection? { connection.withLock { $0 } }
 
+    /// Whether the node has a gate, and no connection to it.
+    package var isUnavailable: Bool { !isAbsent && current == nil }
+
     /// Waits for a gate that is being replaced. False when there is none within `limit`.
     package func isBack(within limit: Duration) async -> Bool {
         let end = ContinuousClock.now + limit
         while current == nil {
-            guard ContinuousClock.now < end, !isRefused, !isStopped.withLock({ $0 }) else { return false }
+            guard ContinuousClock.now < end, !isAbsent, !isRefused, !isStopped.withLock({ $0 }) else { return false }
             do { try await Task.sleep(for: .milliseconds(10)) } catch { return false }
         }
         return true
@@ -263,6 +273,7 @@ package final class GateClient: Sendable {
 
     /// All images on the gate's disk.
     package func list() async throws(AgentError) -> [GateProtocol.ImageInfo] {
+        if isAbsent { return [] }
         let events = try await call(.list).events
         guard case .end = events.last else { throw Self.unexpected(events) }
         return events.compactMap { if case .image(let info) = $0 { info } else { nil } }
@@ -286,6 +297,7 @@ package final class GateClient: Sendable {
     /// The blocked readers and the chunks that they wait for, longest wait first. There may be more when the answer has
     /// `GateProtocol.maxListedBlocked` of them. Blob handles are those of the current connection.
     package func blocked() async throws(AgentError) -> [GateProtocol.BlockedReader] {
+        if isAbsent { return [] }
         let events = try await call(.listBlocked, timeout: Self.quickCall).events
         guard case .blocked(let readers) = events.last else { throw Self.unexpected(events) }
         return readers

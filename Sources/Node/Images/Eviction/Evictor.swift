@@ -245,6 +245,7 @@ package struct Evictor {
 
     /// Removes the layers of pulls that have failed or were given up. Returns the bytes freed.
     package func removeSpareLayers() async -> UInt64 {
+        if dependencies.gate.isAbsent { return 0 }
         var freed: UInt64 = 0
         do { freed = try await dependencies.gate.removeLayers(but: Set(locks.neededLayers.joined())) } catch {
             // An earlier chunkgate does not know the request.

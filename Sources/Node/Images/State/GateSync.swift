@@ -187,6 +187,9 @@ package final class GateSync {
     /// Waits briefly until this node is in step with the gate, since data that the gate has must not be fetched again.
     /// A gate that is being replaced is waited for. One that has been away for longer is an error at once.
     package func waitUntilSynced() async throws {
+        guard !dependencies.gate.isAbsent else {
+            throw AgentError(.gateAway, "this node is only a mirror (mirror.only), and stores no images")
+        }
         let end = ContinuousClock.now + Self.syncTimeout
         while !isSynced || dependencies.gate.current == nil {
             if dependencies.gate.current != nil || isSynced { gateSeen = .now }

@@ -128,7 +128,8 @@ enum StatText {
             reads.blockedReaders == 0
             ? "none" : "\(reads.blockedReaders), oldest \(Table.seconds(reads.oldestBlockedSeconds))"
         let engine = Wording.engine(reads.engine ?? "fanotify")
-        let gate = stat.gateConnected ? "connected, engine \(engine)" : "DISCONNECTED"
+        let absence = stat.mirrorOnly == true ? "none (mirror only)" : "DISCONNECTED"
+        let gate = stat.gateConnected ? "connected, engine \(engine)" : absence
         let harm = stat.integrity
         let quota = stat.quotaBytes == 0 ? "" : " of \(Table.bytes(stat.quotaBytes))"
         let earlier = harm.integrityGaps == 0 ? "" : " (\(harm.integrityGaps) earlier)"

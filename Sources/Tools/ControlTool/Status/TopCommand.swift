@@ -55,6 +55,7 @@ struct RatesOutput: Encodable, Equatable {
 
     var seconds: Double
     var gateConnected: Bool
+    var mirrorOnly: Bool?
     var readBytesPerSecond: Double
     var hitsPerSecond: Double
     var missesPerSecond: Double
@@ -76,6 +77,7 @@ struct RatesOutput: Encodable, Equatable {
         func rate(_ now: UInt64, _ then: UInt64) -> Double { now > then ? Double(now - then) / span : 0 }
         (seconds, downloads) = (span, after.downloads)
         gateConnected = after.gateConnected
+        mirrorOnly = after.mirrorOnly
         readBytesPerSecond = rate(after.reads.bytesRead, base.reads.bytesRead)
         hitsPerSecond = rate(after.reads.hits, base.reads.hits)
         missesPerSecond = rate(after.reads.misses, base.reads.misses)
@@ -101,8 +103,9 @@ enum TopText {
             rates.blockedReaders == 0
             ? "none" : "\(rates.blockedReaders), oldest \(Table.seconds(rates.oldestBlockedSeconds))"
         let peers = rates.peers.sorted { $0.key < $1.key }.map { "\($0.value) \($0.key)" }.joined(separator: ", ")
+        let absence = rates.mirrorOnly == true ? "none (mirror only)" : "DISCONNECTED"
         let pairs = [
-            ("chunkgate", rates.gateConnected ? "connected" : "DISCONNECTED"),
+            ("chunkgate", rates.gateConnected ? "connected" : absence),
             ("intercepted reads", bytes(rates.readBytesPerSecond)),
             ("cache hits", perSecond(rates.hitsPerSecond)),
             ("cache misses", perSecond(rates.missesPerSecond)),

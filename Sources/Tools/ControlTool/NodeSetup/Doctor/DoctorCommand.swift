@@ -24,7 +24,7 @@ struct DoctorCommand: AsyncParsableCommand {
         if let serveNode { return try await ServeNodeCommand.serve(root: serveNode, settings: settings) }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
         let own: [DoctorCheck] =
-            try await OwnThread.run { NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings) }
+            try await OwnThread.run { Self.nodeChecks(settings) }
             + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) }
             + DockerCheck.run()
         let remote: [DoctorCheck] = await agent
@@ -36,6 +36,10 @@ struct DoctorCommand: AsyncParsableCommand {
     /// Scripts may select this check by its name before they build an image. It cannot fail, so the table leaves it out.
     private static let buildTools: DoctorCheck = DoctorCheck(
         name: "build tools", status: .ok, found: "none needed: chunkctl builds images itself")
+
+    private static func nodeChecks(_ settings: AgentSettings) -> [DoctorCheck] {
+        settings.mirror.isOnly ? RelayReport.read() : NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings)
+    }
 
     static func agentChecks(_ client: ControlClient) async -> [DoctorCheck] {
         do throws(ControlError) {

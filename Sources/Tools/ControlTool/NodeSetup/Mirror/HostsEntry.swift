@@ -1,0 +1,48 @@
+import RegistryClient
+
+/// The mirror's lines in one of the node's own `hosts.toml` files: docs/internals/formats/node.md, "Mirror-only nodes".
+enum HostsEntry {
+    /// What was created for the lines, and is removed with them.
+    enum Scope: String, CaseIterable {
+        case lines, file, directory
+
+        fileprivate var mark: [UInt8] { Array("\n# BEGIN chunkd (\(rawValue)): removed when its pod stops\n".utf8) }
+    }
+
+    private static let end = Array("# END chunkd\n".utf8)
+
+    static func text(_ hosts: RegistryHosts, scope: Scope) -> [UInt8] { scope.mark + hosts.toml.utf8 + end }
+
+    /// The file with `mirror` as its first host. Throws unless that is the only change to its meaning.
+    static func adding(_ mirror: RegistryHosts.Host, to bytes: [UInt8]) throws -> [UInt8] {
+        // The agent does not know these tables of k3s and RKE2.
+        guard bytes.firstRange(of: "rewrite]".utf8) == nil else {
+            throw RegistryError(.configuration, "rewrite rules are not supported")
+        }
+        var expected = try RegistryHosts(toml: bytes)
+        if expected.mirrors.contains(where: { $0.address == mirror.address }) { return bytes }
+        expected.mirrors.insert(mirror, at: 0)
+        var own = RegistryHosts()
+        own.mirrors = [mirror]
+        let first: ArraySlice<UInt8>? = bytes.split(separator: UInt8(ascii: "\n")).first { line in
+            line.drop { $0 <= UInt8(ascii: " ") }.starts(with: "[host.".utf8)
+        }
+        var result: [UInt8] = bytes
+        result.insert(contentsOf: text(own, scope: .lines), at: first?.startIndex ?? bytes.count)
+        guard try RegistryHosts(toml: result) == expected else {
+            throw RegistryError(.configuration, "its first host was not found")
+        }
+        return result
+    }
+
+    /// The file without the lines; nil if it has none.
+    static func removing(from bytes: [UInt8]) -> (rest: [UInt8], scope: Scope)? {
+        for scope in Scope.allCases {
+            guard let first = bytes.firstRange(of: scope.mark),
+                let last = bytes[first.upperBound...].firstRange(of: end)
+            else { continue }
+            return (Array(bytes[..<first.lowerBound] + bytes[last.upperBound...]), scope)
+        }
+        return nil
+    }
+}

@@ -1,0 +1,105 @@
+import ArgumentParser
+import ControlAPI
+import Glibc
+import LinuxSystem
+import MirrorPort
+import RegistryClient
+import Settings
+
+/// The container `relay` of a mirror-only node. It is no public interface.
+struct RelayMirrorCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "relay", abstract: "Pass the connections of mirror.listen on to chunkd.",
+        discussion: """
+            EXAMPLES:
+              chunkctl mirror relay --to /run/chunkd-mirror/mirror.sock
+            """, shouldDisplay: false)
+
+    /// It applies to IPv6 too.
+    private static let portSetting: String = "/proc/sys/net/ipv4/ip_unprivileged_port_start"
+
+    @Option(help: "The socket of chunkd's mirror.") var to: String
+    @Option(help: "containerd's hosts directory, which names the mirror while this runs.") var certsDir: String?
+    @Option(help: "Directory to generate for chunkd's hostsDir.") var forAgent: String?
+    @Option(help: "Numeric ID of the group that may read --for-agent.") var group: UInt32?
+    @OptionGroup var connection: ConnectionOptions
+
+    func run() async throws {
+        let settings: AgentSettings = try connection.settings()
+        guard let address = TCPAddress("\(settings.mirror.listen)") else {
+            throw ValidationError("mirror.listen: expected a port")
+        }
+        ToleratedErrors.report { Console.note("relay: \($0): \($1)") }
+        DescriptorLimit.raise()
+        // Also if the port is taken, since a predecessor may have been killed.
+        defer { removeEntries() }
+        let listener: File = try address.listen()
+        let relay = MirrorRelay(to: to)
+        try Thread.start("accept") { relay.serve(listener) }.detach()
+        try await Interrupts.cancelling(Task { try await maintain(relay, settings) })
+    }
+
+    /// Runs until the task is cancelled.
+    private func maintain(_ relay: MirrorRelay, _ settings: AgentSettings) async throws {
+        var report = RelayReport(port: settings.mirror.listen.port, hostsDirectory: certsDir)
+        var written: RelayReport?
+        var stamps: [String: [FileStamp?]]?
+        var retry: ContinuousClock.Instant = .now
+        repeat {
+            let before: RelayReport = report
+            report.isPortOpenToAll = report.port >= Self.firstUnprivilegedPort()
+            if report.isPortOpenToAll != before.isPortOpenToAll || report.failure != nil && .now > retry {
+                stamps = nil
+            }
+            do {
+                // The parser never frees a document, so unchanged files are not read again.
+                if let hosts = certsDir.map(NodeHosts.init), case let current = try hosts.stamps(), current != stamps {
+                    stamps = current
+                    retry = .now + .seconds(300)
+                    try update(hosts, settings, &report)
+                }
+            } catch { report.failure = "\(error)" }
+            report.agentResponds = try await OwnThread.run { relay.probe() }
+            report.wasUsed = relay.wasUsed
+            guard Directory.exists(RelayReport.directory) else { continue }
+            // The liveness probe removes it.
+            _ = try File(path: RelayReport.directory + "/alive", flags: O_WRONLY | O_CREAT)
+            guard report != written else { continue }
+            for check in report.checks where written?.checks.contains(check) != true {
+                Console.note("relay: \(check.name): \(check.found)")
+            }
+            try report.write()
+            written = report
+        } while (try? await Task.sleep(for: .seconds(1))) != nil
+    }
+
+    private func update(_ hosts: NodeHosts, _ settings: AgentSettings, _ report: inout RelayReport) throws {
+        // First, so that the agent knows the other hosts before containerd asks it.
+        if let forAgent {
+            let derived = try DerivedHosts(root: NodeRoot("/"), sources: [hosts.path], mirror: settings.mirror.listen)
+            try GeneratedDirectory(path: forAgent, group: group).update(to: derived.forAgent)
+        }
+        let mirror = RegistryHosts.Host(
+            address: "http://\(settings.mirror.listen)",
+            capabilities: settings.cluster.tagFallback > .zero ? ["pull", "resolve"] : ["pull"])
+        let errors = try hosts.update(mirror, for: report.isPortOpenToAll ? [] : MirrorOptions.directories(settings))
+        report.failure = errors.values.compactMap { $0 as? SystemError }.map { "\($0)" }.min()
+        report.skipped = errors.filter { !($1 is SystemError) }.map { "\(hosts.path)/\($0): \($1)" }.sorted()
+    }
+
+    private func removeEntries() {
+        guard let certsDir else { return }
+        let errors = tolerating("cannot list the hosts") {
+            try NodeHosts(certsDir).update(RegistryHosts.Host(), for: [])
+        }
+        for error in (errors ?? [:]).values { ToleratedErrors.note("cannot remove the mirror's entry", error) }
+    }
+
+    /// Before Linux 4.11 there is no such setting.
+    private static func firstUnprivilegedPort() -> Int {
+        let bytes: [UInt8]? = tolerating("cannot read a sysctl", mayBeMissing: true) {
+            try File(path: portSetting, flags: O_RDONLY).readToEnd(limit: 16)
+        }
+        return bytes.flatMap { Int(String(decoding: $0.dropLast(), as: UTF8.self)) } ?? 1024
+    }
+}

@@ -1,0 +1,35 @@
+import ControlAPI
+import Logging
+import RegistryClient
+import Settings
+import TestSupport
+import Testing
+
+@testable import Agent
+
+@Suite(.timeLimit(.minutes(2))) struct GatelessAgentTests {
+    @Test func aMirrorOnlyAgentIsHealthyAndAnswersEveryView() async throws {
+        let fixture = try AgentFixture()
+        defer { withExtendedLifetime(fixture) {} }
+        let settings: AgentSettings = fixture.settings { settings in
+            settings.mirror.enabled = true
+            settings.mirror.isOnly = true
+            settings.mirror.registries = ["*"]
+            settings.mirror.listen.port = 0
+        }
+        let agent = try AgentRuntime(
+            AgentRuntime.Configuration(settings: settings, registry: RegistryConfiguration()),
+            logger: Logger(label: "test") { _ in SwiftLogNoOpLogHandler() })
+        let running = Task { try await agent.run() }
+        do {
+            let stat: StatReply = try await agent.service.stat()
+            #expect(stat.mirrorOnly == true && !stat.gateConnected && stat.derivedProblems.isEmpty)
+            #expect(try await agent.service.images().images.isEmpty)
+            #expect(try await agent.service.residency().images.isEmpty)
+            _ = try await agent.service.faults()
+            #expect(try await agent.service.doctor().checks.filter { $0.status == .fail } == [])
+        } catch { Issue.record(error) }
+        agent.stop()
+        try await running.value
+    }
+}

@@ -1,0 +1,111 @@
+import ControlAPI
+import Glibc
+import LinuxSystem
+import MirrorPort
+import RegistryClient
+import TestSupport
+import Testing
+
+@testable import ControlTool
+
+@Suite(.timeLimit(.minutes(2))) struct MirrorRelayTests {
+    private let root: TemporaryDirectory
+    private let hosts: NodeHosts
+    private let mirror = RegistryHosts.Host(address: "http://127.0.0.1:471", capabilities: ["pull"])
+
+    init() throws {
+        root = try TemporaryDirectory()
+        hosts = NodeHosts(root.path)
+    }
+
+    private func put(_ text: String, in name: String, as file: String = "hosts.toml") throws {
+        try Directory.create("\(root.path)/\(name)", mode: 0o755)
+        try Directory.replaceFile("\(root.path)/\(name)/\(file)", Array(text.utf8), mode: 0o600)
+    }
+
+    private func file(_ name: String) throws -> File {
+        try File(path: "\(root.path)/\(name)/hosts.toml", flags: O_RDONLY)
+    }
+
+    private func bytes(_ name: String) throws -> [UInt8] { try file(name).contents(limit: 4096) }
+
+    @Test(arguments: [
+        "", "server = 'https://a.example'", "[host]\n", "[host.'http://b.example']",
+        "# note\r\nca = 'ca.pem'\r\n[header]\r\nx = 'y'\r\n  [host.\"http://b.example\"]\r\n[host.'http://c.example']\r\n",
+    ])
+    func aFileKeepsItsHostsAndIsRestoredExactly(text: String) throws {
+        try put(text, in: "a.example")
+        var expected = try RegistryHosts(toml: Array(text.utf8))
+        expected.mirrors.insert(mirror, at: 0)
+        // A predecessor with another port was killed.
+        #expect(try hosts.update(RegistryHosts.Host(address: "http://127.0.0.1:1"), for: ["_default"]).isEmpty)
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        #expect(try RegistryHosts(toml: bytes("a.example")) == expected)
+        #expect(try RegistryHosts(toml: bytes("_default")).mirrors == [mirror])
+        let stamps = try hosts.stamps()
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        #expect(try hosts.stamps() == stamps)
+
+        #expect(try hosts.update(mirror, for: []).isEmpty)
+        #expect(try bytes("a.example") == Array(text.utf8))
+        #expect(try file("a.example").status().st_mode & 0o777 == 0o600)
+        #expect(try Directory.names(root.path) == ["a.example"])
+    }
+
+    @Test func certificatesAndDefaultsAreNotHidden() throws {
+        try put("", in: "a.example_5000_", as: "ca.crt")
+        try put("[host.'http://cache.example']\n", in: "_default")
+        #expect(try hosts.update(mirror, for: ["a.example:5000", "b.example"]).isEmpty)
+        #expect(try Directory.names(root.path) == ["_default", "a.example_5000_"])
+        #expect(try RegistryHosts(toml: bytes("a.example_5000_")).server.caFiles == ["ca.crt"])
+        #expect(try RegistryHosts(toml: bytes("_default")).mirrors.count == 2)
+        #expect(try hosts.update(mirror, for: []).isEmpty)
+        #expect(try Directory.names(root.path + "/a.example_5000_") == ["ca.crt"])
+    }
+
+    @Test(arguments: [
+        "server = ", "[host.'http://b.example'.rewrite]\n", "x = '''\n[host.a]\n'''\n",
+        HostsFile(registry: "a.example", server: "", caFile: "", endpoint: "http://[::1]:1", madeDirectories: 0).text,
+    ])
+    func aFileThatCannotBeEditedSafelyIsReported(text: String) throws {
+        try put(text, in: "a.example")
+        #expect(try hosts.update(mirror, for: ["_default"]).keys.sorted() == ["a.example"])
+        #expect(try bytes("a.example") == Array(text.utf8))
+    }
+
+    @Test func doctorSaysWhatToSet() {
+        var report = RelayReport(port: 471, hostsDirectory: "/etc/hosts.d", agentResponds: true)
+        #expect(report.checks.contains { $0.advice.contains(#"config_path = "/etc/hosts.d""#) })
+        report.wasUsed = true
+        #expect(report.checks.allSatisfy { $0.status == .ok } && report.outcome == "done\n")
+        report.isPortOpenToAll = true
+        #expect(report.checks.contains { $0.status == .fail } && report.outcome.hasPrefix("incomplete\n"))
+    }
+
+    @Test func aSilentOrAbsentAgentEndsConnections() async throws {
+        let received: [[UInt8]] = try await OwnThread.run { [path = root.path + "/s"] in
+            let relay = MirrorRelay(to: path)
+            func connect() throws -> File {
+                var pair: [Int32] = [0, 0]
+                socketpair(AF_UNIX, Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue), 0, &pair)
+                try relay.add(File(owning: pair[0]))
+                return File(owning: pair[1])
+            }
+            func next(_ file: File) throws -> [UInt8] {
+                var byte: UInt8 = 0
+                return try retrying("read") { read(file.descriptor, &byte, 1) } == 0 ? [] : [byte]
+            }
+            let absent: [UInt8] = try next(connect())
+            let listener: File = try StreamListener.listen(path: path)
+            let client: File = try connect()
+            let agent = File(owning: accept(listener.descriptor, nil, nil))
+            defer { withExtendedLifetime((listener, agent)) {} }
+            write(client.descriptor, [1] as [UInt8], 1)
+            write(agent.descriptor, [2] as [UInt8], 1)
+            let relayed: [UInt8] = try next(agent) + next(client)
+            _ = relay.probe(milliseconds: 0)
+            return try [absent, relayed, next(client), next(connect())]
+        }
+        #expect(received == [[], [1, 2], [], []])
+    }
+}
