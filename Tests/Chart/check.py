@@ -49,9 +49,24 @@ def schema_errors(values):
     return [error.message for error in jsonschema.Draft7Validator(schema).iter_errors(values)]
 
 
+def check_mirror_pod(pod, values):
+    """At most the hosts directory is writable, and only for the relay."""
+    mirror = values["mirror"]
+    wanted = [("relay", mirror["hostsDir"], False)] if mirror["hostsDir"] else []
+    if mirror["containerdRoot"]:
+        wanted.append(("agent", mirror["containerdRoot"] + "/io.containerd.content.v1.content/blobs/sha256", True))
+    paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
+    containers = pod.get("initContainers", []) + pod["containers"]
+    found = [(container["name"], paths[mount["name"]], mount.get("readOnly", False))
+             for container in containers for mount in container["volumeMounts"] if mount["name"] in paths]
+    expect(found == wanted and len(paths) == len(wanted), f"a mirror-only pod mounts {found} of {paths}")
+    expect(not HOST & {container["name"] for container in containers}, "a mirror-only pod has a privileged container")
+    expect(pod["hostNetwork"], "containerd cannot reach the mirror")
+
+
 def check_pod(pod, values):
     volumes = {volume["name"]: volume for volume in pod["volumes"]}
-    for container in pod["initContainers"] + pod["containers"]:
+    for container in pod.get("initContainers", []) + pod["containers"]:
         name, context = container["name"], container["securityContext"]
         expect(container["resources"].get("limits", {}).get("memory"), f"{name}: no memory limit")
         empty = [variable["name"] for variable in container.get("env", []) if variable.get("value") == ""]
@@ -63,14 +78,20 @@ def check_pod(pod, values):
             expect(context["privileged"] and "ports" not in container, f"{name}: must be privileged, without ports")
             continue
         expect(context.get("privileged") is False, f"{name}: privileged")
-        expect(context["capabilities"] == {"drop": ["ALL"]}, f"{name}: has capabilities")
-        expect(context["runAsNonRoot"] and context["runAsUser"] > 0, f"{name}: may be root")
+        added = {"add": ["NET_BIND_SERVICE"]} if name == "relay" else {}
+        expect(context["capabilities"] == {"drop": ["ALL"], **added}, f"{name}: has capabilities")
+        expect((context["runAsNonRoot"] and context["runAsUser"] > 0) == (name != "relay"), f"{name}: may be root")
         expect(context["allowPrivilegeEscalation"] is False, f"{name}: may gain rights")
         expect(context["seccompProfile"] == {"type": "RuntimeDefault"}, f"{name}: no seccomp profile")
         expect("host" not in mounts, f"{name}: sees the host")
     agent = next(container for container in pod["containers"] if container["name"] == "agent")
     expect(agent["livenessProbe"]["httpGet"]["path"] == "/livez", "agent: liveness is not /livez")
     expect(agent["readinessProbe"]["httpGet"]["path"] == "/readyz", "agent: readiness is not /readyz")
+    expect(pod["priorityClassName"] == values["priorityClassName"], "priorityClassName is lost")
+    expect("hostPID" not in pod and "hostIPC" not in pod, "the pod shares more with the host than it needs")
+    if values["mirrorOnly"] or pod["containers"][0]["name"] == "relay":
+        check_mirror_pod(pod, values)
+        return
     gate = next(container for container in pod["containers"] if container["name"] == "gate")
     user = f"{values['agent']['uid']}:{values['agent']['gid']}"
     said = {variable["name"]: variable.get("value") for variable in gate["env"]}
@@ -84,8 +105,6 @@ def check_pod(pod, values):
     if values["containerd"]["mirror"]:
         extra = values["agent"]["extraVolumeMounts"]
         expect(all(mount in gate["volumeMounts"] for mount in extra), "gate: cannot copy the registries' authorities")
-    expect(pod["priorityClassName"] == values["priorityClassName"], "priorityClassName is lost")
-    expect("hostPID" not in pod and "hostIPC" not in pod, "the pod shares more with the host than it needs")
 
 
 def check_scrapes(documents, monitor):

@@ -10,6 +10,7 @@ CA = {"ca.crt": "Y2VydGlmaWNhdGU=", "ca.key": "a2V5"}
 # What a user may add with --set. Together they use every value that an earlier release lacks.
 ADDITIONS = [
     "hostNetwork=false",
+    "mirrorOnly=true",
     "containerd.register=true,preheat.images[0].image=registry.example/a,preheat.images[0].nodeSelector.pool=gpu",
     "containerd.defaultSnapshotter=true,indexer.enabled=true,certificates.mode=issuer",
 ]

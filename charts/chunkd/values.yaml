@@ -44,6 +44,33 @@ agent:
   # -- Mounts of `extraVolumes` in the agent container.
   extraVolumeMounts: []
 
+# -- Run only the registry mirror: nodes share layers, with no privileged container, no host service and no restart of
+# containerd. Pods do not start lazily. See docs/install/mirror-only.md.
+mirrorOnly: false
+mirror:
+  nodes:
+    # -- Node label that selects mirror-only nodes in a cluster whose other nodes are not.
+    label: ""
+    # -- Values of that label.
+    values: []
+  # -- containerd's `config_path` on mirror-only nodes. If empty, nothing is written, and the node's own settings must
+  # name the mirror.
+  hostsDir: /etc/containerd/certs.d
+  # -- containerd's root on mirror-only nodes. Its blobs are mounted read-only, so that no layer is stored twice. May be empty.
+  containerdRoot: /var/lib/containerd
+  # -- Loopback port of the mirror on mirror-only nodes. It is below 1024, since it receives registry passwords.
+  port: 471
+
+retain:
+  # -- Disk space, such as `50GiB`, in which a node keeps its share of recently used images and models
+  # (`cluster.retain`). If empty, none.
+  size: ""
+  nodes:
+    # -- Node label that selects the nodes with that space.
+    label: ""
+    # -- Values of that label. If empty, all nodes but mirror-only ones.
+    values: []
+
 gate:
   # -- Directory on the node where chunkgate is installed. It must be writable and not mounted `noexec`.
   hostDir: /opt/chunkd
@@ -52,7 +79,8 @@ gate:
   leaseSeconds: 86400
   # -- Also delete the cached data when chunkgate uninstalls itself. If null, follows `containerd.defaultSnapshotter`.
   removeState: null
-  # -- Resource requests and limits of the containers that install and supervise chunkgate and read the node's labels.
+  # -- Resource requests and limits of the containers that install and supervise chunkgate, relay the mirror's port
+  # and read the node's labels.
   resources:
     requests: {cpu: 10m, memory: 32Mi}
     limits: {memory: 256Mi}

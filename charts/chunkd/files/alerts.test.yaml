@@ -117,6 +117,18 @@ tests:
       - eval_time: 12m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: a mirror-only node has no gate
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_gate_connected{instance="n1", job="c"}', values: 0x50}
+      - {series: 'chunkd_mirror_only{instance="n1", job="c"}', values: 1x50}
+      - {series: 'chunkd_gate_connected{instance="n2", job="c"}', values: 0x50}
+      - {series: 'chunkd_mirror_only{instance="n2", job="c"}', values: 0x50}
+    promql_expr_test:
+      - eval_time: 14m
+        expr: count by (instance) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{instance="n2"}', value: 1}
   - name: the gate is away
     interval: 1m
     input_series:

@@ -55,7 +55,7 @@ groups:
     rules:
       - alert: ChunkdGateAway
         # The indexer exports the agent's metrics, but has no gate.
-        expr: chunkd_gate_connected == 0 unless chunkd_indexer_ready
+        expr: chunkd_gate_connected == 0 unless chunkd_indexer_ready unless chunkd_mirror_only == 1
         for: 2m
         labels: {severity: critical}
         annotations:

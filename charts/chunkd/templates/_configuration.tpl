@@ -5,7 +5,7 @@
 {{- $isDefault := eq true ($containerd.defaultSnapshotter | default false) -}}
 {{- $access := or $isDefault ($containerd.registryAccess | default false) -}}
 {{- $snapshots := or $isDefault $containerd.register -}}
-{{- $hostNetwork := or $access .Values.hostNetwork -}}
+{{- $hostNetwork := or $access .Values.mirrorOnly .Values.hostNetwork -}}
 {{- $ownFiles := ne "" (dig "cluster" "certFile" "" .Values.chunkd) -}}
 {{- $certificates := ternary "none" .Values.certificates.mode (and $ownFiles (eq .Values.certificates.mode "issuer")) -}}
 {{- $peers := or $ownFiles (ne $certificates "none") -}}
@@ -54,6 +54,19 @@
 {{- fail "indexer.enabled needs certificates.mode issuer (Kubernetes 1.30 or later), certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/use/indexes.md" -}}
 {{- end -}}
 {{- $preheat := include "chunkd.preheatImages" . -}}
+{{- if .Values.mirrorOnly -}}
+{{- range $name, $isSet := dict "containerd.defaultSnapshotter" $isDefault "containerd.register" $containerd.register
+    "containerd.mirror" $containerd.mirror "csi.enabled" .Values.csi.enabled "hub.service" .Values.hub.service
+    "indexer.enabled" $indexer "preheat.images" (fromYamlArray $preheat) "retain.size" .Values.retain.size
+    "chunkd.snapshotter.enabled" (dig "snapshotter" "enabled" false .Values.chunkd) -}}
+{{- if $isSet -}}
+{{- fail (printf "mirrorOnly excludes %s: turn that off, or make only some nodes mirrors with mirror.nodes" $name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- if and .Values.retain.size (not $peers) -}}
+{{- fail "retain.size needs peers: see certificates.mode" -}}
+{{- end -}}
 isDefault: {{ $isDefault }}
 registryAccess: {{ $access }}
 snapshots: {{ $snapshots }}
@@ -118,6 +131,12 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- $_ := set $needed "credentials" (dict "fromPulls" "disk"
     "providerConfig" "/etc/chunkd/node/providers/config" "providerBinDir" "/etc/chunkd/node/providers/bin") -}}
 {{- end -}}
+{{- if .Values.mirrorOnly -}}
+{{- $_ := set $needed "mirror" (dict "registries" "*") -}}
+{{- if .Values.mirror.hostsDir -}}
+{{- $_ := set $needed "hostsDir" "/etc/chunkd/node/certs.d" -}}
+{{- end -}}
+{{- end -}}
 {{- if $mode.indexer -}}
 {{- $store := ternary "cluster" "registry" (and (or $mode.registryAccess (.Values.csi.enabled | default false)) (not .Values.indexer.repository)) -}}
 {{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
@@ -130,6 +149,9 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
 {{- $_ := unset $all.preheat "images" -}}
+{{- if .Values.mirrorOnly -}}
+{{- $_ := mergeOverwrite $all.mirror (dict "enabled" true "only" true "listen" (printf "127.0.0.1:%d" (int64 .Values.mirror.port))) -}}
+{{- end -}}
 {{- if dig "snapshotter" "enabled" false $all -}}
 {{- $unpacked := dig "snapshotter" "unpacked" (.Files.Get "files/system-images.yaml" | fromYamlArray) $all -}}
 {{- if kindIs "string" $unpacked -}}

@@ -56,6 +56,14 @@ affinity:
 {{- $agents = append $agents (print $name "-control-plane") }}
 {{- $pulls = append $pulls (print $name "-pull-control-plane") }}
 {{- end }}
+{{- range $pool, $_ := fromYaml (include "chunkd.pools" $root) }}
+{{- $agents = append $agents (print $name "-" $pool) }}
+{{- end }}
+{{- $mirrorNodes := include "chunkd.mirrorNodes" $root }}
+{{- if and $mirrorNodes (eq $action "pulled") }}
+{{- /* The nodes that become mirrors may be holders until now. */}}
+{{- $agents = append $agents (print $name "-retain") | uniq }}
+{{- end }}
 {{- $metadata := include "chunkd.hook" (dict "root" $root "name" $job "events" $events "weight" 0) }}
 {{- $globalMetadata := include "chunkd.hook" (dict "root" $root "name" $global "events" $events "weight" 0 "isGlobal" true) }}
 {{- $subjects := toYaml (list (dict "kind" "ServiceAccount" "name" $job "namespace" $root.Release.Namespace)) }}
@@ -144,6 +152,9 @@ spec:
             - {name: DAEMONSET, value: {{ ternary $pulls $agents (eq $action "pulled") | join " " }}}
             {{- if eq $action "pulled" }}
             - {name: AGENTS, value: {{ join " " $agents }}}
+            {{- with $mirrorNodes }}
+            - {name: MIRROR_NODES, value: {{ quote . }}}
+            {{- end }}
             - {name: CONFIGURATION, value: {{ include "chunkd.checkedConfiguration" $root | quote }}}
             {{- else if eq $action "leave" }}
             # Hooks that nobody asked for may have reached kubectl, as from `helm template --dry-run=server`.

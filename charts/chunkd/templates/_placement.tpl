@@ -41,7 +41,7 @@ and those that the image evidently supports, so that an upgrade takes the agent 
 {{- toYaml (mergeOverwrite $affinity (dict "nodeAffinity" (dict $required (dict "nodeSelectorTerms" $terms)))) -}}
 {{- end -}}
 
-{{/* The nodes of a DaemonSet. Argument: root, and isControlPlane for the second DaemonSet. */}}
+{{/* The nodes of a DaemonSet. Argument: root, isControlPlane for the second DaemonSet, and for agents their pool and its rules. */}}
 {{- define "chunkd.placement" -}}
 {{- $isControlPlane := .isControlPlane -}}
 {{- with .root -}}
@@ -49,12 +49,12 @@ and those that the image evidently supports, so that an upgrade takes the agent 
 {{- $tolerations := .Values.tolerations -}}
 {{- if kindIs "invalid" $tolerations -}}
 {{- $tolerations = ternary list (list (dict "operator" "Exists")) $isControlPlane -}}
-{{- if not (fromYaml (include "chunkd.cluster" .)).hasSchedulableControlPlane -}}
+{{- if not (or $.pool (fromYaml (include "chunkd.cluster" .)).hasSchedulableControlPlane) -}}
 {{- $rules = list (dict "key" "node-role.kubernetes.io/control-plane" "operator" (ternary "Exists" "DoesNotExist" $isControlPlane)) -}}
 {{- end -}}
 {{- end -}}
 nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
-affinity: {{- include "chunkd.affinity" (dict "root" . "affinity" .Values.affinity "rules" $rules) | nindent 2 }}
+affinity: {{- include "chunkd.affinity" (dict "root" . "affinity" .Values.affinity "rules" (concat $rules ($.rules | default list))) | nindent 2 }}
 {{- with include "chunkd.tolerations" (dict "root" . "tolerations" $tolerations) | fromYamlArray }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end -}}

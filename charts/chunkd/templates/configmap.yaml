@@ -7,6 +7,13 @@ metadata:
 data:
   config.yaml: |
     {{- include "chunkd.configuration" . | nindent 4 }}
+  {{- if (fromYaml (include "chunkd.pools" .)).mirror }}
+  {{- $pool := dict "root" . }}
+  {{- include "chunkd.enterMirrorPool" $pool }}
+  no-images.yaml: "[]"
+  mirror.yaml: |
+    {{- include "chunkd.configuration" $pool.root | nindent 4 }}
+  {{- end }}
   {{- if eq (fromYaml (include "chunkd.mode" .)).certificates "issuer" }}
   issuer.yaml: |
     {{- include "chunkd.issuerConfiguration" . | nindent 4 }}

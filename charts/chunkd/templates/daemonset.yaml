@@ -1,17 +1,23 @@
-{{- /* Argument: root, and isControlPlane (see chunkd.separatesControlPlane). */}}
+{{- /* Argument: root, isControlPlane (see chunkd.separatesControlPlane), and optionally pool (see chunkd.pools). */}}
 {{- define "chunkd.agents" }}
-{{- $placement := include "chunkd.placement" . }}
+{{- $pool := .pool | default "" }}
+{{- $rules := include "chunkd.poolRules" (dict "root" .root "pool" $pool) | fromYamlArray }}
+{{- $placement := include "chunkd.placement" (set . "rules" $rules) }}
+{{- $retains := or (eq $pool "retain") (not (fromYaml (include "chunkd.pools" .root)).retain) }}
+{{- if eq $pool "mirror" }}{{ include "chunkd.enterMirrorPool" . }}{{ end }}
 {{- $isControlPlane := .isControlPlane }}
 {{- with .root }}
 {{- $is := fromYaml (include "chunkd.mode" .) }}
 {{- $mode := $is.certificates }}
+{{- $isMirror := not (empty .Values.mirrorOnly) }}
+{{- $hasBlobs := ternary .Values.mirror.containerdRoot (and $is.snapshots $is.peers) $isMirror }}
 {{- $fromNode := $is.zoneFromNode }}
 {{- $name := include "chunkd.fullname" . }}
 {{- $configuration := fromYaml (include "chunkd.configuration" .) }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
-  name: {{ $name }}{{ if $isControlPlane }}-control-plane{{ end }}
+  name: {{ $name }}{{ if $isControlPlane }}-control-plane{{ end }}{{ with $pool }}-{{ . }}{{ end }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "chunkd.labels" . | nindent 4 }}
   annotations:
@@ -21,15 +27,24 @@ spec:
     matchLabels:
       {{- include "chunkd.selectorLabels" . | nindent 6 }}
       {{- if $isControlPlane }}{{ include "chunkd.controlPlaneLabel" . | nindent 6 }}{{ end }}
+      {{- with $pool }}
+      chunkd.dev/nodes: {{ . }}
+      {{- end }}
   updateStrategy: {{- toYaml .Values.updateStrategy | nindent 4 }}
   template:
     metadata:
       labels:
         {{- include "chunkd.labels" . | nindent 8 }}
         {{- if $isControlPlane }}{{ include "chunkd.controlPlaneLabel" . | nindent 8 }}{{ end }}
+        {{- with $pool }}
+        chunkd.dev/nodes: {{ . }}
+        {{- end }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         kubectl.kubernetes.io/default-container: agent
+        {{- if $isMirror }}
+        chunkd.dev/mirror-only: "true"
+        {{- end }}
         # Another configuration makes other pods; reads go on meanwhile.
         checksum/config: {{ include "chunkd.configuration" . | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -43,7 +58,7 @@ spec:
       {{- if $is.hostNetwork }}
       hostNetwork: true
       # The agent may have to serve the images of the cluster's DNS, so it uses the node's resolver as containerd does.
-      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" $is.registryAccess }}
+      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" (or $isMirror $is.registryAccess) }}
       {{- end }}
       {{- if .Values.hostPID }}
       hostPID: true
@@ -54,10 +69,17 @@ spec:
       {{- $placement | nindent 6 }}
       securityContext:
         seccompProfile: {type: RuntimeDefault}
+        {{- if $isMirror }}
+        supplementalGroups: [{{ .Values.agent.gid | int64 }}]
+        {{- end }}
+      {{- if or (not $isMirror) (eq $mode "generated") }}
       initContainers:
+      {{- end }}
+        {{- if not $isMirror }}
         - name: install
           command: [/usr/bin/chunkgate-host, install]
           {{- include "chunkd.host" . | nindent 10 }}
+        {{- end }}
         {{- if eq $mode "generated" }}
         - name: certificate
           command: [/usr/bin/node-certificate]
@@ -73,9 +95,13 @@ spec:
             - {name: tls, mountPath: /etc/chunkd/tls}
         {{- end }}
       containers:
+        {{- if $isMirror }}
+        - {{ include "chunkd.relay" . | indent 10 | trim }}
+        {{- else }}
         - name: gate
           command: [/usr/bin/chunkgate-host, supervise]
           {{- include "chunkd.host" . | nindent 10 }}
+        {{- end }}
         - name: agent
           command: [/usr/bin/agent-start]
           {{- include "chunkd.imageFields" . | nindent 10 }}
@@ -102,7 +128,15 @@ spec:
             {{- end }}
             {{- if and $is.snapshots $is.peers }}
             - {name: CONTAINERD_IMAGES, value: /etc/chunkd/node/images}
+            {{- end }}
+            {{- if $hasBlobs }}
             - {name: CONTAINERD_BLOBS, value: /run/containerd-blobs}
+            {{- end }}
+            {{- if $isMirror }}
+            - {name: MIRROR_SOCKET, value: /run/chunkd-mirror/mirror.sock}
+            {{- end }}
+            {{- if and $retains .Values.retain.size }}
+            - {name: CHUNKD_CLUSTER_RETAIN, value: {{ quote .Values.retain.size }}}
             {{- end }}
             {{- if eq .Values.zone.from "podLabel" }}
             - {name: CHUNKD_CLUSTER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.zone.label }}']"}}}
@@ -139,10 +173,15 @@ spec:
           volumeMounts:
             - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
             - {name: run, mountPath: {{ include "chunkd.runDir" . | quote }}}
+            {{- if $isMirror }}
+            - {name: mirror, mountPath: /run/chunkd-mirror}
+            - {name: state, mountPath: {{ include "chunkd.stateDir" . | quote }}}
+            {{- else }}
             - {name: state, mountPath: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}}
+            {{- end }}
             - {name: node, mountPath: /etc/chunkd/node, readOnly: true}
             - {name: doctor, mountPath: /run/chunkd-doctor, readOnly: true}
-            {{- if and $is.snapshots $is.peers }}
+            {{- if $hasBlobs }}
             - {name: blobs, mountPath: /run/containerd-blobs, readOnly: true}
             {{- end }}
             {{- if eq $mode "issuer" }}
@@ -194,9 +233,17 @@ spec:
             - {name: tls, mountPath: /etc/chunkd/tls}
         {{- end }}
       volumes:
+        {{- if eq $pool "mirror" }}
+        - {name: config, configMap: {name: {{ $name }}, items: [{key: mirror.yaml, path: config.yaml}]}}
+        - {name: preheat, configMap: {name: {{ $name }}, items: [{key: no-images.yaml, path: images.yaml}]}}
+        {{- else }}
         - {name: config, configMap: {name: {{ include "chunkd.fullname" . }}}}
         - {name: preheat, configMap: {name: {{ $name }}-preheat}}
+        {{- end }}
         - {name: labels, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+        {{- if $isMirror }}
+        {{- include "chunkd.mirrorVolumes" . | nindent 8 }}
+        {{- else }}
         - {name: host, hostPath: {path: /}}
         - {name: run, hostPath: {path: {{ include "chunkd.runDir" . | quote }}, type: DirectoryOrCreate}}
         # The gate creates it. The kubelet could not, behind a link to a disk that was erased.
@@ -208,6 +255,7 @@ spec:
         - {name: blobs, hostPath: {path: {{ printf "%s/node/blobs" .Values.gate.hostDir | quote }}}}
         {{- end }}
         - {name: host-tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        {{- end }}
         - {name: doctor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $fromNode }}
         - {name: zone, emptyDir: {medium: Memory, sizeLimit: 1Mi}}

@@ -26,7 +26,8 @@ spec:
   nodeSelector: {{- toYaml .Values.nodeSelector | nindent 4 }}
   tolerations: {{- include "chunkd.tolerations" (dict "root" . "tolerations" .Values.tolerations) | nindent 4 }}
   affinity:
-    {{- include "chunkd.affinity" (dict "root" .) | nindent 4 }}
+    {{- $mirrors := (fromYaml (include "chunkd.pools" .)).mirror }}
+    {{- include "chunkd.affinity" (dict "root" . "rules" (and $mirrors (list (set $mirrors "operator" "NotIn")))) | nindent 4 }}
     podAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
         - topologyKey: kubernetes.io/hostname

@@ -1,0 +1,57 @@
+"""Checks which agent each node gets with mirrorOnly, mirror.nodes and retain. scripts/check-chart runs it."""
+
+from typing import Any
+
+import yaml
+from helm import CHART, ROLE, Objects, expect, hook_events, node, pods_on, render, runs_on, template
+
+HOOKS = "--set=hooks.enabled=true"
+
+
+def variables(item: Any, name: str) -> dict[str, str]:
+    container = next(each for each in item["spec"]["template"]["spec"]["containers"] if each["name"] == name)
+    return {variable["name"]: variable.get("value") for variable in container["env"]}
+
+
+def agents(objects: Objects, target: Any) -> list[str]:
+    """For each agent on the node: `mirror`, its retention budget, or `lazy`."""
+    found = []
+    for (kind, _), item in objects.items():
+        if kind != "DaemonSet" or hook_events(item) or not runs_on(pod := item["spec"]["template"]["spec"], target):
+            continue
+        source = next(volume["configMap"] for volume in pod["volumes"] if volume["name"] == "config")
+        key = source["items"][0]["key"] if "items" in source else "config.yaml"
+        settings = yaml.safe_load(objects["ConfigMap", source["name"]]["data"][key])
+        is_mirror = settings.get("mirror", {}).get("only", False)
+        expect(is_mirror == (pod["containers"][0]["name"] == "relay"), "a pod has the other mode's configuration")
+        expect(not is_mirror or not {"snapshotter", "credentials"} & settings.keys(), "a mirror has a lazy node's settings")
+        found.append(variables(item, "agent").get("CHUNKD_CLUSTER_RETAIN", "mirror" if is_mirror else "lazy"))
+    return found
+
+
+def main() -> None:
+    objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
+    for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),
+                           ({"os": "talos", "pool": "system"}, "mirror")]:
+        for target in node(labels), node(labels, "nvidia.com/gpu"), node({**labels, ROLE: ""}):
+            expect(agents(objects, target) == [wanted], f"{target} gets {agents(objects, target)}")
+            expect(pods_on(objects, target, hooks=True) == 1, f"{target} does not pull before an upgrade")
+        expect(runs_on(objects["Pod", "chunkd-test"]["spec"], node(labels)) == (wanted != "mirror"), f"helm test on {labels}")
+    expect(variables(objects["Job", "chunkd-pulled"], "hook")["MIRROR_NODES"] == "os in (bottlerocket,talos)", "other nodes leave")
+    expect("chunkd-retain" in variables(objects["Job", "chunkd-leave"], "hook")["DAEMONSET"], "an uninstall skips the holders")
+
+    objects = render(None, CHART, HOOKS, "--set=mirrorOnly=true")
+    expect(agents(objects, node({})) == ["mirror"], "mirrorOnly is ignored")
+    expect("chunkd-retain" in variables(objects["Job", "chunkd-pulled"], "hook")["AGENTS"], "former holders do not leave")
+    expect(agents(render(None, CHART, "--set=retain.size=1GiB"), node({})) == ["1GiB"], "retain.size alone is ignored")
+    for wrong, message in {
+        "mirrorOnly=true,containerd.defaultSnapshotter=true": "containerd.defaultSnapshotter",
+        "mirrorOnly=true,retain.size=1GiB": "retain.size",
+        "mirrorOnly=true,mirror.port=4712": "port",
+        "mirror.nodes.values={a}": "mirror.nodes.label",
+    }.items():
+        expect(message in template(None, CHART, "--set", wrong).stderr, f"{wrong} is not refused")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,2 @@
+# Registry offload without an installation on the nodes.
+mirrorOnly: true

@@ -1,0 +1,94 @@
+{{/* The pools that have a DaemonSet of their own, as YAML: each one's label and values, by the suffix of its name. */}}
+{{- define "chunkd.pools" -}}
+{{- include "chunkd.completeValues" . -}}
+{{- $pools := dict -}}
+{{- range $name, $nodes := dict "mirror" .Values.mirror.nodes "retain" (ternary dict .Values.retain.nodes (empty .Values.retain.size)) -}}
+{{- if and $nodes $nodes.values (not $.Values.mirrorOnly) -}}
+{{- $_ := set $pools $name (dict "key" (required (printf "%s.nodes.values needs %s.nodes.label" $name $name) $nodes.label) "values" $nodes.values) -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $pools -}}
+{{- end -}}
+
+{{/* The affinity rules of a pool, or of the remaining nodes. Argument: root, and pool. A node of both is mirror-only. */}}
+{{- define "chunkd.poolRules" -}}
+{{- $rules := list -}}
+{{- range $name, $nodes := fromYaml (include "chunkd.pools" .root) -}}
+{{- if or (ne $.pool "mirror") (eq $name "mirror") -}}
+{{- $rules = append $rules (set $nodes "operator" (ternary "In" "NotIn" (eq $name $.pool))) -}}
+{{- end -}}
+{{- end -}}
+{{- toYaml $rules -}}
+{{- end -}}
+
+{{/* The label selector of the mirror-only nodes; empty if there are none. */}}
+{{- define "chunkd.mirrorNodes" -}}
+{{- with (fromYaml (include "chunkd.pools" .)).mirror -}}
+{{ .key }} in ({{ join "," .values }})
+{{- else -}}
+{{- if .Values.mirrorOnly }}kubernetes.io/os{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{/* Sets `root` in its argument to one whose values describe the pool of mirror.nodes. */}}
+{{- define "chunkd.enterMirrorPool" -}}
+{{- $_ := include "chunkd.cluster" .root -}}
+{{- $values := deepCopy (omit .root.Values "containerd" "csi" "hub" "indexer" "preheat" "retain") -}}
+{{- $_ = set $values "containerd" (dict "register" false) -}}
+{{- $_ = set $values "mirrorOnly" true -}}
+{{- $_ = set $values "chunkd" (omit $values.chunkd "snapshotter" "preheat" "hub" "indexer") -}}
+{{- $_ = unset ($values.chunkd.cluster | default dict) "retain" -}}
+{{- $_ = set . "root" (set (pick .root "Release" "Chart" "Capabilities" "Files") "Values" $values) -}}
+{{- end -}}
+
+{{/* The container that owns the mirror's port and hosts entries: docs/internals/formats/node.md, "Mirror-only nodes". */}}
+{{- define "chunkd.relay" -}}
+name: relay
+command:
+  - /usr/bin/chunkctl
+  - mirror
+  - relay
+  - --config=/etc/chunkd/config.yaml
+  - --to=/run/chunkd-mirror/mirror.sock
+  {{- with .Values.mirror.hostsDir }}
+  - --certs-dir={{ . }}
+  - --for-agent=/etc/chunkd/node/certs.d
+  - --group={{ $.Values.agent.gid | int64 }}
+  {{- end }}
+{{ include "chunkd.imageFields" . }}
+# Kubernetes gives capabilities only to root, which also owns the hosts directory.
+securityContext:
+  {{- $rights := dict "runAsNonRoot" false "runAsUser" 0 "runAsGroup" 0 "capabilities" (dict "add" (list "NET_BIND_SERVICE")) }}
+  {{- mergeOverwrite (fromYaml (include "chunkd.unprivileged" .)) $rights | toYaml | nindent 2 }}
+resources: {{- toYaml .Values.gate.resources | nindent 2 }}
+# containerd would wait for a frozen relay, which no longer creates this file.
+livenessProbe:
+  exec: {command: [rm, /run/chunkd-doctor/alive]}
+  periodSeconds: 10
+  timeoutSeconds: 5
+  terminationGracePeriodSeconds: 1
+volumeMounts:
+  - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
+  - {name: mirror, mountPath: /run/chunkd-mirror, readOnly: true}
+  - {name: doctor, mountPath: /run/chunkd-doctor}
+  {{- with .Values.mirror.hostsDir }}
+  - {name: hosts, mountPath: {{ quote . }}}
+  - {name: node, mountPath: /etc/chunkd/node}
+  {{- /* For certificates that the hosts files name outside their directory. */}}
+  {{- with $.Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
+  {{- end }}
+{{- end -}}
+
+{{/* What a mirror-only pod has instead of the installer's directories. */}}
+{{- define "chunkd.mirrorVolumes" -}}
+- {name: state, emptyDir: {}}
+- {name: run, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+- {name: mirror, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
+- {name: node, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+{{- with .Values.mirror.hostsDir }}
+- {name: hosts, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+{{- end }}
+{{- with .Values.mirror.containerdRoot }}
+- {name: blobs, hostPath: {path: {{ printf "%s/io.containerd.content.v1.content/blobs/sha256" . | quote }}}}
+{{- end }}
+{{- end -}}

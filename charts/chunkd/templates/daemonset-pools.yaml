@@ -1,0 +1,4 @@
+{{- range $pool, $_ := fromYaml (include "chunkd.pools" .) }}
+---
+{{- include "chunkd.agents" (dict "root" $ "isControlPlane" false "pool" $pool) }}
+{{- end }}
