@@ -129,11 +129,11 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
 	@$(RELEASE) --product chunksim
-	@Benchmarks/run fleet fleet-start simulated-fleet large-zstd large-memory
+	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained mirror-slow-layer fleet-start simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
 
 bench-cloud: release ## measure the first two nodes of a rollout beside the fastest containerd, with PyTorch and a cloud disk (root)
-	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop)
+	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop) mirror-torch retained-torch
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)
@@ -141,7 +141,7 @@ bench-cluster: release ## measure eight new nodes, and a start from a peer on sl
 	@Benchmarks/publish
 
 bench-models: release ## measure a real model beside `hf download`, on a local stand-in of the Hub (root)
-	@Benchmarks/run model
+	@Benchmarks/run model retained-model
 	@Benchmarks/publish
 
 bench-latency: release ## measure large files and the mirror beside their baselines, for tuning (root)

@@ -26,17 +26,26 @@ class LargeDisk(Disk):
 
 
 @contextlib.contextmanager
-def new_disk(is_limited: bool) -> Iterator[None]:
-    """Testbeds use it meanwhile. The limits apply to the daemons and to all writeback, but not to containers' own reads."""
-    if is_limited and ":blkio:/\n" not in Path("/proc/self/cgroup").read_text():
+def limited(directory: Path | str) -> Iterator[None]:
+    """The limits of its disk apply to the daemons and to all writeback, but not to containers' own reads."""
+    if ":blkio:/\n" not in Path("/proc/self/cgroup").read_text():
         raise rig.Failed("the cloud disk needs cgroup v1, with this process in the root of `blkio`")
-    with LargeDisk(f"{rig.WORK}/new") as disk, contextlib.ExitStack() as undo:
-        number = os.stat(disk.directory).st_dev
-        device = f"{os.major(number)}:{os.minor(number)}"
-        for name, value in LIMITS.items() if is_limited else ():
+    number = os.stat(directory).st_dev
+    device = f"{os.major(number)}:{os.minor(number)}"
+    with contextlib.ExitStack() as undo:
+        for name, value in LIMITS.items():
             setting = BLKIO / f"blkio.throttle.{name}_device"
             setting.write_text(f"{device} {value}")
             undo.callback(setting.write_text, f"{device} 0")
+        yield
+
+
+@contextlib.contextmanager
+def new_disk(is_limited: bool) -> Iterator[None]:
+    """Testbeds use it meanwhile."""
+    with LargeDisk(f"{rig.WORK}/new") as disk, contextlib.ExitStack() as undo:
+        if is_limited:
+            undo.enter_context(limited(disk.directory))
         undo.callback(setattr, nodes, "DIRECTORY", nodes.DIRECTORY)
         nodes.DIRECTORY = f"{disk.directory}/cluster"
         yield

@@ -11,6 +11,8 @@ RESULTS = Path(__file__).resolve().parent / "results"
 IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
 # These run in virtual time, so a busy machine cannot change their results.
 SIMULATED = {"gossip", "simulated-fleet"}
+# These count bytes and failures, so they may share the machine too.
+COUNTED = {"fleet", "fleet-mirror", "fleet-nights", "fleet-retained", "mirror-slow-layer"}
 
 
 @functools.cache
@@ -26,7 +28,7 @@ def refusal(name: str) -> str | None:
     # Tests/Chaos/kills writes `passed`.
     if found.get("failed") or not found.get("passed", True):
         return "a round failed"
-    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED else None
+    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED | COUNTED else None
 
 
 def section(name: str) -> dict[str, Any]:
@@ -102,7 +104,8 @@ class CloudCase:
 
 
 TORCH = CloudCase("PyTorch", "torch")
-CLOUD_CASES = [CloudCase("Python", "python"), TORCH, CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)]
+TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
+CLOUD_CASES = [CloudCase("Python", "python"), TORCH, TORCH_ON_CLOUD_DISK]
 CLOUD_ENGINES = ["fanotify", "loop"]
 
 
@@ -112,6 +115,19 @@ def of_images(title: str, sample: str) -> list[Row]:
 
 def copies(title: str, sample: str) -> Row:
     return Row(title, "eight-nodes", sample, "copies", COPIES)
+
+
+def builds(name: str) -> str:
+    """How much of the history a section has played."""
+    return f"{min(Row('', name, 'month', 'builds').values(), default=100)} builds"
+
+
+def traffic(title: str, name: str, key: str = "copies") -> Row:
+    return Row(f"Registry traffic for {builds(name)}, {title}", name, "month", key, COPIES)
+
+
+def failures(name: str) -> Row:
+    return Row("Failed pulls, failed reads and wrong files", name, "month", "failures", COUNT)
 
 
 FIRST = of_images("First start, indexed", "first")
@@ -165,12 +181,31 @@ DAEMONS = [
     Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
     Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB),
 ]
-MONTH = Row("Registry traffic, per layer that no running node had", "fleet", "month", "copies", COPIES)
+MONTH = traffic("per layer that no running node had", "fleet")
 FLEET = [
     MONTH,
-    Row("Failed pulls, failed reads and wrong files", "fleet", "month", "failures", COUNT),
+    failures("fleet"),
     Row("First start of a new build on an empty node", "fleet-start", "first start"),
     Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES),
+]
+MIRROR_ONLY = [
+    traffic("per layer that no running node had", "fleet-mirror"),
+    failures("fleet-mirror"),
+    Row("Registry traffic when eight nodes pull a layer that takes two minutes", "mirror-slow-layer", "eight", "copies", COPIES),
+    Row("PyTorch from a peer, cloud disk", "mirror-torch", "second"),
+    Row("Registry traffic for that pull", "mirror-torch", "second", "copies", COPIES),
+    Row("Memory of the agent, idle", "mirror-torch", "memory", "idle_bytes", MIB),
+    Row("Its peak, on the node that needed more", "mirror-torch", "memory", "peak_bytes", MIB),
+    Row("Peak memory of the relay", "mirror-torch", "memory", "relay_bytes", MIB),
+]
+RETAINED = traffic("with retention", "fleet-retained")
+UNRETAINED = traffic("without retention", "fleet-nights")
+UNRETAINED_FLOOR = traffic("the least possible without retention (computed)", "fleet-retained", "unretained_copies")
+RETENTION = [
+    UNRETAINED, UNRETAINED_FLOOR, RETAINED, failures("fleet-retained"),
+    Row("Disk space on the holders, per retained byte", "fleet-retained", "month", "stored_copies", COPIES),
+    Row("PyTorch after `chunkctl retain --wait`", "retained-torch", "prepared"),
+    Row("PyTorch on the first node of the morning", "retained-torch", "morning"),
 ]
 LARGE_LAYERS = [
     Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES),
@@ -213,6 +248,9 @@ MAIN_TABLES = {
 FURTHER_TABLES = {
     "engines": ("`loop`", "`fanotify`", [LOOP]),
     "fleet": ("chunkd", "overlayfs", FLEET),
+    "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),
+    "retention": ("chunkd", "containerd alone", RETENTION),
+    "holders": ("Four holders", "One holder", [Row("Mount and read a 1 GB model", "retained-model", "read")]),
     "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
     "peer-faults": ("With the fault", "Without it", PEER_FAULTS),
     "large-models": ("chunkd", "With 2 GB", LARGE_MODELS),

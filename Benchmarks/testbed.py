@@ -64,14 +64,26 @@ class Testbed:
         environment = os.environ | self.variables | variables | {"CHUNKD_CLUSTER_DIR": str(self.directory)}
         return str(rig.run(*command, env=environment))
 
+    def shell(self, script: str, *arguments: object, **variables: str) -> None:
+        """Runs a script with the functions of `cluster/lib.sh`."""
+        self.run("bash", "-ec", f'. "$0"; PROGRAMS=$(programs_directory); forget_settings; {script}', SCRIPTS / "lib.sh", *arguments,
+                 **variables)
+
+    def stop_node(self, node: int) -> None:
+        self.shell('stop_containerd "$1"; for name in agent snapshotter gate; do stop "n$1/$name"; done', node)
+
+    def await_members(self, node: int, count: int) -> None:
+        self.shell('until_true 60 "node $1 does not see $2 nodes" sees "$1" "$2"', node, count)
+
     def node_directory(self, node: int) -> Path:
         return self.directory / f"n{node}"
 
-    def control(self, node: int, *arguments: object) -> Any:
+    def control(self, node: int, *arguments: object, timeout: float = 600) -> Any:
         # Without the caller's tokens and endpoint for the Hub, which chunkctl would pass on.
         environment = {"PATH": os.environ["PATH"], "HOME": str(self.node_directory(node))}
         config = self.node_directory(node) / "config.yaml"
-        return json.loads(rig.run(f"{rig.PROGRAMS}/chunkctl", *arguments, "-o", "json", "--config", config, env=environment))
+        command = [f"{rig.PROGRAMS}/chunkctl", *arguments, "-o", "json", "--config", config]
+        return json.loads(rig.run(*command, env=environment, timeout=timeout))
 
     def pid(self, node: int, name: str) -> int:
         return int((self.node_directory(node) / f"{name}.pid").read_text())
@@ -82,7 +94,7 @@ class Testbed:
         return [agent, snapshotter, gate, *map(int, Path(f"/proc/{gate}/task/{gate}/children").read_text().split())]
 
     def limit_link(self, node: int, rate: str) -> None:
-        self.run("bash", "-ec", '. "$0"; limit_link "chunkd-n$1" "$2"', SCRIPTS / "lib.sh", node, rate)
+        self.shell('limit_link "chunkd-n$1" "$2"', node, rate)
 
     def mount(self, node: int, reference: str) -> Path:
         target = self.node_directory(node) / "mnt"

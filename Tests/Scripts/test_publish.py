@@ -68,6 +68,20 @@ class Publish(unittest.TestCase):
         for title in ("PyTorch: first node", "First node"):
             self.assertIn(f"| {title} | `loop` | 30.00 s (20.00–40.00) | 60.00 s | 0.50 | 100.00 s | 2 |", text)
 
+    def test_the_offload_result_names_its_builds_and_what_is_computed(self) -> None:
+        def save(name: str, **run: float) -> None:
+            samples = {"month": [{"chunkd": run, "baseline": {"copies": 20}}]}
+            section = {"machine": "m", "chunkd": "c", "containerd": "2.1", "pigz": "2", "samples": samples}
+            (self.results / f"{name}.json").write_text(json.dumps(section))
+
+        save("fleet-retained", builds=40, copies=1.01, unretained_copies=2)
+        save("fleet-nights", builds=100, copies=3)
+        text, _ = self.publish()
+        self.assertIn("40 builds, no workers at night | 1.01 copies | 20.00 copies |", text)
+        self.assertIn("| Without retention, at best (computed) | 2.00 copies |", text)
+        save("fleet-nights", builds=40, copies=2.1)
+        self.assertIn("| The same without retention | 2.10 copies | 20.00 copies |", self.publish()[0])
+
     def test_it_needs_no_results(self) -> None:
         shutil.rmtree(self.results)
         self.assertIn("Not measured.", self.publish()[0])
