@@ -1,3 +1,4 @@
+import Glibc
 import LinuxSystem
 
 /// The metrics of every process. Memory is read from /proc/self (proc(5)).
@@ -6,7 +7,7 @@ package enum ProcessMetrics {
     package static func residentBytes() -> UInt64 {
         guard let bytes = try? readProcFile("/proc/self/statm", limit: 4096) else { return 0 }
         let fields = String(decoding: bytes, as: UTF8.self).split(separator: " ")
-        return fields.count > 1 ? (UInt64(fields[1]) ?? 0) * 4096 : 0
+        return fields.count > 1 ? (UInt64(fields[1]) ?? 0) * UInt64(getpagesize()) : 0
     }
 
     /// Declares the process's own metrics, which are updated at each scrape.

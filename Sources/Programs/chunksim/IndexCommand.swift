@@ -1,6 +1,7 @@
 import ArgumentParser
 import ClusterSimulator
 import FoundationEssentials
+import Glibc
 
 /// `chunksim index`.
 struct IndexCommand: ParsableCommand {
@@ -35,6 +36,6 @@ struct IndexCommand: ParsableCommand {
         }
         let fields = text.split(separator: " ")
         guard fields.count > 1, let pages = Int(fields[1]) else { preconditionFailure("statm says \(text)") }
-        return pages * 4096
+        return pages * Int(getpagesize())
     }
 }
