@@ -62,7 +62,15 @@ package struct GzipReader: ~Copyable {
     ) throws(DeflateError) {
         let point = point ?? .start
         try point.check(limit: limit)
-        stream = try Self.open(at: point)
+        let stream = try Self.open(at: point)
+        self.init(stream, at: point, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes)
+    }
+
+    /// Must not throw: Swift 6.2 would release the properties that have initial values twice.
+    private init(
+        _ stream: UnsafeMutablePointer<z_stream>, at point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool
+    ) {
+        self.stream = stream
         self.limit = limit
         self.ignoresTrailingBytes = ignoresTrailingBytes
         part = point.bits > 0 ? .sharedByte(bits: Int32(point.bits)) : .inflated
