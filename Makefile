@@ -45,10 +45,11 @@ TMPFILESDIR ?= $(PREFIX)/lib/tmpfiles.d
 SYSCONFDIR ?= /etc
 IMAGE ?= .build/image/chunkd
 # For `make push`: HOST[:PORT][/PATH]. PLAIN_HTTP=1 is for a registry without TLS. LAYOUTS lists images that were built
-# already, one per architecture; without it, the image is built first.
+# already, one per architecture; without it, the image is built first. SIGN is a key for cosign, or `keyless`.
 REGISTRY ?=
 PLAIN_HTTP ?=
 LAYOUTS ?=
+SIGN ?=
 PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
@@ -97,7 +98,7 @@ test-long: test-tools deps-package release-tests ## fuzzing, other kernels, engi
 # The jobs have no network. One whose tools could not be downloaded is skipped.
 test-tools:
 	@Tests/System/models/prepare || true
-	@for programs in kubernetes helm docker "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
+	@for programs in kubernetes helm cosign docker "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
 	@scripts/check-chart prepare || true
 
 test-engines: ## the part of test-long that runs the engines for older kernels (root)
@@ -190,7 +191,8 @@ image: release deps-package ## build the container image as an OCI layout in IMA
 
 push: $(if $(REGISTRY),deps-push $(if $(LAYOUTS),,image)) ## build the image, and push it and the chart to REGISTRY=HOST[:PORT][/PATH] (root)
 	@[ -n "$(REGISTRY)" ] || { echo "push: set REGISTRY, for example: make push REGISTRY=registry.example/platform" >&2; exit 2; }
-	@scripts/push $(if $(filter-out 0 false no,$(PLAIN_HTTP)),--plain-http) "$(REGISTRY)" $(or $(LAYOUTS),"$(IMAGE)")
+	@scripts/push $(if $(filter-out 0 false no,$(PLAIN_HTTP)),--plain-http) $(if $(SIGN),--sign "$(SIGN)") \
+		"$(REGISTRY)" $(or $(LAYOUTS),"$(IMAGE)")
 
 try-host: release ## test a host install and upgrade under systemd in a container (root)
 	@Tests/Packaging/try "$$($(SWIFT) build -c release --show-bin-path)" -

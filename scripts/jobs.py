@@ -181,6 +181,7 @@ LONG = [
     Job("docker", 200, f"{PYTEST}/docker -m 'long and isolated'", FANOTIFY, downloads=True),
     Job("podman-peers", 15, f"{PYTEST}/docker/test_peers.py -m long", ROOT),
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
+    Job("signing", 60, "scripts/check-push --sign", ROOT),
 ]
 
 TIERS = {"check": CHECK, "test": TEST, "long": LONG}

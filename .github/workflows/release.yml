@@ -1,5 +1,5 @@
 # Publishes a release when a tag such as v0.2.0 is pushed: a multi-architecture image and the chart go to the GitHub
-# container registry, and the packages are attached to a GitHub release.
+# container registry, signed, and the packages and bills of materials are attached to a GitHub release.
 name: release
 
 on:
@@ -57,6 +57,8 @@ jobs:
     permissions:
       contents: write
       packages: write
+      # cosign signs with the identity of this workflow.
+      id-token: write
     steps:
       - uses: actions/checkout@v4
         with:
@@ -66,17 +68,23 @@ jobs:
           path: .build/artifacts
       - name: Unpack the artifacts
         run: for directory in .build/artifacts/*; do tar -C "$directory" -xf "$directory/release.tar"; done
-      - name: Push the image and the chart
+      - uses: sigstore/cosign-installer@v4.0.0
+        with:
+          cosign-release: v3.0.4
+      - name: Push and sign the image and the chart
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$GH_TOKEN"
-          make push REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" LAYOUTS="$(echo .build/artifacts/{amd64,arm64}/image)"
+          make push SIGN=keyless REGISTRY="ghcr.io/${GITHUB_REPOSITORY_OWNER,,}" LAYOUTS="$(echo .build/artifacts/{amd64,arm64}/image)"
       - name: Attach the packages to a release
         env:
           GH_TOKEN: ${{ github.token }}
         run: |
           mkdir .build/assets
           cp .build/artifacts/*/packages/chunkd* .build/assets/
+          for architecture in amd64 arm64; do
+            cp ".build/artifacts/$architecture/image.spdx.json" ".build/assets/chunkd-image-$architecture.spdx.json"
+          done
           cat .build/artifacts/*/packages/SHA256SUMS >.build/assets/SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes .build/assets/*
