@@ -107,6 +107,7 @@ TEST = [
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
+    Job("retention", 40, f"{PYTEST}/retention", ROOT),
     Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
@@ -157,6 +158,9 @@ LONG = [
     Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
         ROOT, downloads=True),
     Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
+    Job("retention-long", 1200, f"{PYTEST}/retention -m long", ROOT),
+    Job("retention-mixed", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
+        downloads=True),
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
