@@ -9,6 +9,7 @@ import json
 import os
 import re
 import runpy
+import socket
 import time
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
@@ -316,8 +317,14 @@ class Containerd(Client):
         self.config.write_text(rig.run(f"{rig.PROGRAMS}/chunksnap", "installer", "config", "derive", self.config, settings))
         self.snapshotter = "chunkd"
 
+    def is_listening(self) -> bool:
+        with socket.socket(socket.AF_UNIX) as probe:
+            return probe.connect_ex(str(self.socket)) == 0
+
     def start(self) -> None:
         self.process = rig.Process([*self.prefix, "containerd", "--config", self.config], self.directory / "containerd.log")
+        # After a refused connection, gRPC needs over five seconds to connect again.
+        rig.until(TIMEOUT, "containerd listens", self.is_listening)
         self.connect()
         self.retry(lambda: self.cri("Runtime", "Status"))
 
