@@ -343,6 +343,9 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(try load("--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*").mirror.isOnly)
         #expect(throws: SettingsError.self) { try load("--mirror-only=true") }
         #expect(throws: SettingsError.self) {
+            try load("--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*", "--cluster-retain=1GiB")
+        }
+        #expect(throws: SettingsError.self) {
             try load(
                 "--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*", "--snapshotter-enabled=true")
         }

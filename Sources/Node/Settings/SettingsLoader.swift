@@ -81,6 +81,11 @@ package struct SettingsLoader: Sendable {
                 .contradiction, key: "mirror.only", origin: origin,
                 "expected mirror.enabled to be true, and snapshotter.enabled to be false")
         }
+        if settings.mirror.isOnly, settings.cluster.retainBytes > 0 {
+            throw SettingsError(
+                .contradiction, key: "cluster.retain", origin: origin,
+                "expected 0 with mirror.only, because a holder needs chunkgate")
+        }
         if settings.mirror.enabled, settings.mirror.registries.isEmpty {
             throw SettingsError(
                 .contradiction, key: "mirror.registries", origin: origin,
