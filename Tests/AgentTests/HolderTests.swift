@@ -34,7 +34,7 @@ import Testing
 @Suite struct RetentionDrainTests {
     @Test(arguments: RetentionProgress.Reason.allCases, [false, true])
     func aDrainWaitsOnlyForWhatMayBeRetained(reason: RetentionProgress.Reason, expectsIndex: Bool) {
-        let waits: Bool = RetentionService.patience(for: reason, isActive: false, expectsIndex: expectsIndex) > .zero
+        let waits: Bool = RetentionService.timeout(for: reason, isActive: false, expectsIndex: expectsIndex) > .zero
         let isPossible: Bool = reason == .copying || reason == .noIndex && expectsIndex
         #expect(waits == isPossible)
     }

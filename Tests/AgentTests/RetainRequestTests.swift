@@ -54,11 +54,11 @@ import Testing
     @Test func onlyALastingRefusalEndsTheWait() throws {
         var wait = RetentionWait(for: "a", hasIndexer: true)
         let reasons: [RetentionProgress.Reason] = [.noSpace, .copying, .unauthorized, .noIndex, .noIndex, .noSpace]
-        for (step, reason) in reasons.enumerated() { try wait.check(reason, now: RetentionWait.patience * step) }
-        #expect(throws: ControlError.self) { try wait.check(.noSpace, now: RetentionWait.patience * reasons.count) }
+        for (step, reason) in reasons.enumerated() { try wait.check(reason, now: RetentionWait.timeout * step) }
+        #expect(throws: ControlError.self) { try wait.check(.noSpace, now: RetentionWait.timeout * reasons.count) }
         wait = RetentionWait(for: "a", hasIndexer: false)
         #expect(throws: ControlError.self) { try wait.check(.unshared, now: .zero) }
-        #expect(throws: ControlError.self) { try wait.check(.noIndex, now: RetentionWait.patience) }
+        #expect(throws: ControlError.self) { try wait.check(.noIndex, now: RetentionWait.timeout) }
     }
 
     @Test func aRetainedEntryPreheatsOnlyTheNodesThatItAsksFor() throws {

@@ -10,6 +10,7 @@ pytestmark = pytest.mark.long
 
 def test_private_image(pools):
     """Neither the pod's credentials nor those of another holder let a holder keep it."""
+    pools.fleet.cluster_settings["holders"] = "*"
     (stranger,), worker, image = pools.add_holders(1), pools.add(), pools.app("private/victim", 10)
     secret = image.layers[0]
     pools.run(worker, image)
@@ -35,6 +36,7 @@ def test_private_image(pools):
 
 def test_tenant_on_a_holder(pools):
     """The image has never run on the holder, so without retention its digests would give a tenant nothing there."""
+    pools.fleet.cluster_settings["holders"] = "*"
     (holder,), image = pools.add_holders(1, registries=pools.login()), pools.app("private/victim", 1)
     pools.run(pools.add(), image)
     pools.await_state(image.manifest, 1)

@@ -79,7 +79,7 @@ actor RetainedEntry {
         job.withLock { $0.begin(image) }
         // After a restart, or when the entry passes to another holder, the cluster has the image already.
         // This node learns that only from the other holders' first answers.
-        let answered: Duration = now + RetentionWait.patience
+        let answered: Duration = now + RetentionWait.timeout
         while now < answered, await !hasCopy(image) { try await Task.sleep(for: .seconds(1)) }
         let isRecent: Bool = lastDownload.map { $0.image == image && now < $0.time + Self.downloadInterval } ?? false
         if !isRecent, await !hasCopy(image) {

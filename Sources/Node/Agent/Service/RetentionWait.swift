@@ -4,7 +4,7 @@ import Images
 /// Decides when waiting for the holders is futile. A value; `now` is on a monotonic clock.
 struct RetentionWait {
     /// A refusal may predate the request, and a node that has just started may not know the holders yet.
-    static let patience: Duration = .seconds(10)
+    static let timeout: Duration = .seconds(10)
 
     private let reference: String
     private let hasIndexer: Bool
@@ -15,7 +15,7 @@ struct RetentionWait {
         self.hasIndexer = hasIndexer
     }
 
-    /// Throws once reasons that time does not resolve have lasted for `patience`.
+    /// Throws once reasons that time does not resolve have lasted for `timeout`.
     mutating func check(_ reason: RetentionProgress.Reason, now: Duration) throws(ControlError) {
         guard let refusal: ControlError = refusal(reason) else {
             refusedSince = nil
@@ -23,7 +23,7 @@ struct RetentionWait {
         }
         let since: Duration = refusedSince ?? now
         refusedSince = since
-        if reason == .unshared || now - since >= Self.patience { throw refusal }
+        if reason == .unshared || now - since >= Self.timeout { throw refusal }
     }
 
     /// Nil if waiting may help.
@@ -34,7 +34,10 @@ struct RetentionWait {
         return switch reason {
         case .noHolders: error(.conflict, "the cluster has no holders", "set cluster.retain on nodes that stay")
         case .unshared: error(.conflict, "it is in cluster.unshared")
-        case .unauthorized: error(.unauthorized, "the holders may not pull it", "give them their own credentials")
+        case .unauthorized:
+            error(
+                .unauthorized, "the holders may not pull it",
+                "give them their own credentials, and name them in cluster.holders on all nodes")
         case .noSpace: error(.noSpace, "the holders have no room for it", "raise cluster.retain, or add holders")
         case .noIndex where !hasIndexer: error(.conflict, "it has no lazy index", "set indexer.address")
         default: nil

@@ -125,7 +125,7 @@ package final class RetentionService {
             if held > most { advancedAt = .now }
             most = max(most, held)
             let waits: [Duration] = offers.values.map { offer in
-                Self.patience(
+                Self.timeout(
                     for: progress(of: offer.manifest).reason,
                     isActive: contacts.values.contains { $0.obstacle(to: offer) == .copying },
                     expectsIndex: hasIndexer && used.expectsIndex(of: offer.manifest))
@@ -139,7 +139,7 @@ package final class RetentionService {
     }
 
     /// How long a drain waits for an image without progress.
-    nonisolated static func patience(for reason: RetentionProgress.Reason?, isActive: Bool, expectsIndex: Bool)
+    nonisolated static func timeout(for reason: RetentionProgress.Reason?, isActive: Bool, expectsIndex: Bool)
         -> Duration
     {
         switch reason {
