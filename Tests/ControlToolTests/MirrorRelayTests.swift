@@ -42,9 +42,9 @@ import Testing
         #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
         #expect(try RegistryHosts(toml: bytes("a.example")) == expected)
         #expect(try RegistryHosts(toml: bytes("_default")).mirrors == [mirror])
-        let stamps = try hosts.stamps()
+        let stamps = hosts.stamps()
         #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
-        #expect(try hosts.stamps() == stamps)
+        #expect(hosts.stamps() == stamps)
 
         #expect(try hosts.update(mirror, for: []).isEmpty)
         #expect(try bytes("a.example") == Array(text.utf8))
@@ -71,6 +71,55 @@ import Testing
         try put(text, in: "a.example")
         #expect(try hosts.update(mirror, for: ["_default"]).keys.sorted() == ["a.example"])
         #expect(try bytes("a.example") == Array(text.utf8))
+    }
+
+    @Test func laterDirectoriesKeepTheirEffect() throws {
+        let later: String = root.path + "/.later"
+        let hosts = NodeHosts(root.path, before: [later])
+        try Directory.create(later, mode: 0o755)
+        try put("[host.'http://cache.example'.header]\nx = 'secret'\n", in: ".later/_default")
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        #expect(try RegistryHosts(toml: bytes("_default")).mirrors.last?.address == "http://cache.example")
+        #expect(try file("_default").status().st_mode & 0o777 == 0o600)
+
+        let stamps = hosts.stamps()
+        try put("", in: ".later/a.example_5000_", as: "ca.crt")
+        #expect(hosts.stamps() != stamps)
+        for registry in ["_default", "a.example:5000"] {
+            #expect(try hosts.update(mirror, for: [registry]).isEmpty)
+            let copy = try RegistryHosts(toml: bytes("a.example:5000"))
+            #expect(copy.mirrors == [mirror] && copy.server.caFiles == [later + "/a.example_5000_/ca.crt"])
+        }
+
+        // The node's own default hides them without chunkd too.
+        try put("", in: "_default")
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        #expect(try Directory.names(root.path) == [".later", "_default"])
+    }
+
+    @Test func settingsThatCannotBeCopiedRuleOutTheDefault() throws {
+        let hosts = NodeHosts(root.path, before: [root.path + "/.later"])
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        try Directory.create(root.path + "/.later", mode: 0o755)
+        symlink("missing", root.path + "/.later/a.example")
+        #expect(try hosts.update(mirror, for: ["_default"]).keys.sorted() == ["_default", "a.example"])
+        #expect(try Directory.names(root.path) == [".later"])
+    }
+
+    @Test func whatAKilledRelayHasLeftIsRemoved() throws {
+        try put("", in: "a.example", as: "ca.crt")
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        for name in [".chunkd", "_default", "a.example"] { try put("", in: name, as: "hosts.toml.chunkd") }
+        hosts.restore()
+        #expect(try Directory.names(root.path) == ["a.example"])
+        #expect(try Directory.names(root.path + "/a.example") == ["ca.crt"])
+    }
+
+    @Test func aStuckRelayFailsItsProbe() {
+        let start = ContinuousClock.now
+        let liveness = RelayLiveness()
+        #expect(liveness.response(at: start).hasPrefix("HTTP/1.1 200"))
+        #expect(liveness.response(at: .now + .seconds(60)).hasPrefix("HTTP/1.1 503"))
     }
 
     @Test func doctorSaysWhatToSet() {

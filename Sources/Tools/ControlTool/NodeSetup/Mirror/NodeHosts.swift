@@ -7,40 +7,125 @@ import RegistryClient
 struct NodeHosts {
     let path: String
 
+    private let laterRoots: [String]
     private let root = NodeRoot("/")
 
-    init(_ path: String) { self.path = path }
+    /// Where a directory is prepared or deleted, since an empty one would hide others too. No registry has this name.
+    private var draft: String { path + "/.chunkd" }
+
+    /// - Parameter laterRoots: the directories that follow in containerd's `config_path`.
+    init(_ path: String, before laterRoots: [String] = []) {
+        self.path = path
+        self.laterRoots = laterRoots
+    }
 
     /// Differs after any change to a registry's files.
-    func stamps() throws -> [String: [FileStamp?]] {
+    func stamps() -> [String: [FileStamp?]] {
         var found: [String: [FileStamp?]] = [:]
-        for name in try directories() {
-            found[name] = try Directory.names("\(path)/\(name)").map { FileStamp(path: "\(path)/\(name)/\($0)") }
+        // `update` reports what cannot be listed.
+        for parent in [path] + laterRoots {
+            for name in (try? Self.directories(in: parent)) ?? [] {
+                let directory: String = "\(parent)/\(name)"
+                found[directory] = ((try? root.names(directory)) ?? []).map { FileStamp(path: "\(directory)/\($0)") }
+            }
         }
         return found
     }
 
     /// Gives these registries the mirror, and takes it from all others. `_default` stands for every registry.
-    /// - Returns: the error of each directory that was left as it was.
+    /// - Returns: the error of each directory that is left without it, or could not be restored.
     func update(_ mirror: RegistryHosts.Host, for registries: [String]) throws -> [String: any Error] {
-        let existing: [String] = try directories()
-        // A new directory would hide the one that applies now.
-        var wanted = Set(registries.map { RegistryHosts.directoryNames(for: $0).first(where: existing.contains) ?? $0 })
-        if registries.contains(RegistryHosts.defaultDirectory) { wanted.formUnion(existing) }
+        let lock = try File(path: path, flags: O_RDONLY | O_DIRECTORY)
+        defer { withExtendedLifetime(lock) {} }
+        try retrying("flock", path) { flock(lock.descriptor, LOCK_EX) }
+        try removeDraft()
+        let all: String = RegistryHosts.defaultDirectory
+        let existing: [String] = try Self.directories(in: path)
+        var unwanted = Set(existing.filter(isCreated))
+        let own: [String] = existing.filter { !unwanted.contains($0) }
+        func applying(to registry: String) -> String? {
+            RegistryHosts.directoryNames(for: registry).first(where: own.contains)
+        }
         var errors: [String: any Error] = [:]
-        for name in wanted.union(existing) {
+        let wanted: [String] = registries.contains(all) ? own : registries.compactMap(applying)
+        for name in own {
             do { try set(wanted.contains(name) ? mirror : nil, in: "\(path)/\(name)") } catch { errors[name] = error }
+        }
+        do {
+            var missing = Set(registries.filter { applying(to: $0) == nil })
+            let later = try LaterHosts(missing.isEmpty ? [] : laterRoots)
+            if missing.contains(all) { missing.formUnion(later.directories.keys.filter { applying(to: $0) == nil }) }
+            // `_default` comes last and goes first, so that it never hides a registry's settings.
+            for name in missing.filter({ $0 != all }).sorted() + missing.filter({ $0 == all }) {
+                do {
+                    if name == all, let hidden = missing.filter({ errors[$0] != nil }).min() {
+                        throw RegistryError(.configuration, "it would hide the settings of \(hidden)")
+                    }
+                    try create(name, with: mirror, before: later.hosts(for: name))
+                    unwanted.remove(name)
+                } catch { errors[name] = error }
+            }
+        } catch { errors[all] = error }
+        for name in unwanted.sorted(by: { $0 == all && $1 != all }) {
+            try Directory.rename("\(path)/\(name)", to: draft)
+            try removeDraft()
         }
         return errors
     }
 
-    private func directories() throws -> [String] {
-        try Directory.names(path).filter { name in
-            guard name == RegistryHosts.defaultDirectory || RegistryHosts.registry(ofDirectory: name) != nil else {
-                return false
-            }
-            return try root.names("\(path)/\(name)") != nil
+    /// Takes the mirror from all registries.
+    func restore() {
+        let errors = tolerating("cannot restore the hosts") { try update(RegistryHosts.Host(), for: []) }
+        for error in (errors ?? [:]).values { ToleratedErrors.note("cannot remove the mirror's entry", error) }
+    }
+
+    /// With links and unreadable directories, which containerd may be able to use.
+    static func directories(in parent: String) throws -> [String] {
+        try (NodeRoot("/").names(parent) ?? []).filter { name in
+            var status = stat()
+            return (name == RegistryHosts.defaultDirectory || RegistryHosts.registry(ofDirectory: name) != nil)
+                && (lstat("\(parent)/\(name)", &status) != 0 || status.st_mode & S_IFMT != S_IFREG)
         }
+    }
+
+    /// What containerd makes of a directory without `hosts.toml`.
+    static func certificates(in directory: String) throws -> RegistryHosts {
+        let root = NodeRoot("/")
+        let names: [String] = try root.names(directory) ?? []
+        return RegistryHosts(certificateFiles: try names.filter { try root.names("\(directory)/\($0)") == nil })
+    }
+
+    /// Whether a relay made the directory, and nobody has added to it. An unreadable one counts as the node's.
+    private func isCreated(_ name: String) -> Bool {
+        let directory: String = "\(path)/\(name)"
+        let file: String = RegistryHosts.fileName
+        guard Directory.target(ofLink: directory) == nil, Directory.target(ofLink: "\(directory)/\(file)") == nil,
+            (try? Directory.names(directory))?.allSatisfy([file, file + ".chunkd"].contains) == true,
+            let bytes = try? root.contents("\(directory)/\(file)", limit: RegistryHosts.maxBytes),
+            let entry = HostsEntry.removing(from: bytes)
+        else { return false }
+        return entry.scope == .directory && entry.rest.isEmpty
+    }
+
+    private func create(_ name: String, with mirror: RegistryHosts.Host, before others: RegistryHosts) throws {
+        var hosts: RegistryHosts = others
+        hosts.mirrors = [mirror] + others.mirrors.filter { $0.address != mirror.address }
+        let bytes: [UInt8] = HostsEntry.text(hosts, scope: .directory)
+        guard bytes.count <= RegistryHosts.maxBytes else { throw RegistryError(.configuration, "too large to copy") }
+        let mode: mode_t = (hosts.mirrors + [hosts.server]).allSatisfy(\.headers.isEmpty) ? 0o644 : 0o600
+        let file: String = "\(path)/\(name)/\(RegistryHosts.fileName)"
+        if let old = try root.contents(file, limit: RegistryHosts.maxBytes) {
+            if old != bytes, isCreated(name) { try replace(file, with: bytes, mode: mode) }
+            return
+        }
+        defer { try? removeDraft() }
+        try Directory.create(draft, mode: 0o755)
+        try replace("\(draft)/\(RegistryHosts.fileName)", with: bytes, mode: mode)
+        try Directory.rename(draft, to: "\(path)/\(name)")
+    }
+
+    private func removeDraft() throws {
+        if Directory.exists(draft) { try Directory.removeFlat(draft) }
     }
 
     private func set(_ mirror: RegistryHosts.Host?, in directory: String) throws {
@@ -49,17 +134,16 @@ struct NodeHosts {
             if mirror == nil { return }
             throw RegistryError(.configuration, "symbolic links are not followed")
         }
+        // A killed relay may have left it.
+        unlink(file + ".chunkd")
         let old: [UInt8]? = try root.contents(file, limit: RegistryHosts.maxBytes)
         let entry = old.flatMap(HostsEntry.removing)
         let own: [UInt8] = entry?.rest ?? old ?? []
-        let scope: HostsEntry.Scope =
-            entry?.scope ?? (old != nil ? .lines : Directory.exists(directory) ? .file : .directory)
+        let scope: HostsEntry.Scope = entry?.scope ?? (old != nil ? .lines : .file)
         guard let mirror else {
             guard entry != nil else { return }
             guard own.isEmpty, scope != .lines else { return try replace(file, with: own) }
             try retrying("unlink", file) { unlink(file) }
-            // It stays if it has gained other files.
-            if scope == .directory { rmdir(directory) }
             return
         }
         // `chunkctl mirror remove` would leave a changed file behind.
@@ -67,26 +151,21 @@ struct NodeHosts {
             throw RegistryError(.configuration, "chunkctl mirror install wrote it")
         }
         // containerd uses a directory's certificates by itself only while there is no hosts.toml.
-        var implied = RegistryHosts(certificateFiles: try root.names(directory) ?? [])
+        var implied: RegistryHosts = try Self.certificates(in: directory)
         implied.mirrors = [mirror]
         let new: [UInt8] = own.isEmpty ? HostsEntry.text(implied, scope: scope) : try HostsEntry.adding(mirror, to: own)
-        guard new != old else { return }
-        if !Directory.exists(directory) { try Directory.create(directory, mode: 0o755) }
-        do { try replace(file, with: new) } catch {
-            if scope == .directory { rmdir(directory) }
-            throw error
-        }
+        if new != old { try replace(file, with: new) }
     }
 
     /// Atomically, and with the same owner and mode: headers may hold secrets.
-    private func replace(_ file: String, with bytes: [UInt8]) throws {
+    private func replace(_ file: String, with bytes: [UInt8], mode: mode_t? = nil) throws {
         let temporary: String = file + ".chunkd"
         defer { unlink(temporary) }
         let draft = try File(path: temporary, flags: O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW, mode: 0o600)
         var old = stat()
         let exists: Bool = lstat(file, &old) == 0
         if exists { try retrying("fchown", file) { fchown(draft.descriptor, old.st_uid, old.st_gid) } }
-        try retrying("fchmod", file) { fchmod(draft.descriptor, exists ? old.st_mode & 0o777 : 0o644) }
+        try retrying("fchmod", file) { fchmod(draft.descriptor, mode ?? (exists ? old.st_mode & 0o777 : 0o644)) }
         try draft.writeAll(bytes, at: 0)
         try draft.sync()
         try Directory.rename(temporary, to: file)

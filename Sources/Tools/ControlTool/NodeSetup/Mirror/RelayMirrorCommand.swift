@@ -20,9 +20,13 @@ struct RelayMirrorCommand: AsyncParsableCommand {
 
     @Option(help: "The socket of chunkd's mirror.") var to: String
     @Option(help: "containerd's hosts directory, which names the mirror while this runs.") var certsDir: String?
+    @Option(help: "A directory that follows it in containerd's config_path.") var laterDir: [String] = []
+    @Option(help: "ADDRESS:PORT for the liveness probe.") var liveness: String?
     @Option(help: "Directory to generate for chunkd's hostsDir.") var forAgent: String?
     @Option(help: "Numeric ID of the group that may read --for-agent.") var group: UInt32?
     @OptionGroup var connection: ConnectionOptions
+
+    private var hosts: NodeHosts? { certsDir.map { NodeHosts($0, before: laterDir) } }
 
     func run() async throws {
         let settings: AgentSettings = try connection.settings()
@@ -32,15 +36,22 @@ struct RelayMirrorCommand: AsyncParsableCommand {
         ToleratedErrors.report { Console.note("relay: \($0): \($1)") }
         DescriptorLimit.raise()
         // Also if the port is taken, since a predecessor may have been killed.
-        defer { removeEntries() }
+        defer { hosts?.restore() }
         let listener: File = try address.listen()
         let relay = MirrorRelay(to: to)
         try Thread.start("accept") { relay.serve(listener) }.detach()
-        try await Interrupts.cancelling(Task { try await maintain(relay, settings) })
+        let probes = RelayLiveness()
+        if let liveness {
+            guard let socket = try TCPAddress(liveness)?.listen() else {
+                throw ValidationError("--liveness: expected ADDRESS:PORT")
+            }
+            try Thread.start("liveness") { probes.serve(socket) }.detach()
+        }
+        try await Interrupts.cancelling(Task { try await maintain(relay, probes, settings) })
     }
 
     /// Runs until the task is cancelled.
-    private func maintain(_ relay: MirrorRelay, _ settings: AgentSettings) async throws {
+    private func maintain(_ relay: MirrorRelay, _ probes: RelayLiveness, _ settings: AgentSettings) async throws {
         var report = RelayReport(port: settings.mirror.listen.port, hostsDirectory: certsDir)
         var written: RelayReport?
         var stamps: [String: [FileStamp?]]?
@@ -53,7 +64,7 @@ struct RelayMirrorCommand: AsyncParsableCommand {
             }
             do {
                 // The parser never frees a document, so unchanged files are not read again.
-                if let hosts = certsDir.map(NodeHosts.init), case let current = try hosts.stamps(), current != stamps {
+                if let hosts, case let current = hosts.stamps(), current != stamps {
                     stamps = current
                     retry = .now + .seconds(300)
                     try update(hosts, settings, &report)
@@ -61,10 +72,8 @@ struct RelayMirrorCommand: AsyncParsableCommand {
             } catch { report.failure = "\(error)" }
             report.agentResponds = try await OwnThread.run { relay.probe() }
             report.wasUsed = relay.wasUsed
-            guard Directory.exists(RelayReport.directory) else { continue }
-            // The liveness probe removes it.
-            _ = try File(path: RelayReport.directory + "/alive", flags: O_WRONLY | O_CREAT)
-            guard report != written else { continue }
+            probes.noteRound()
+            guard report != written, Directory.exists(RelayReport.directory) else { continue }
             for check in report.checks where written?.checks.contains(check) != true {
                 Console.note("relay: \(check.name): \(check.found)")
             }
@@ -74,25 +83,17 @@ struct RelayMirrorCommand: AsyncParsableCommand {
     }
 
     private func update(_ hosts: NodeHosts, _ settings: AgentSettings, _ report: inout RelayReport) throws {
-        // First, so that the agent knows the other hosts before containerd asks it.
-        if let forAgent {
-            let derived = try DerivedHosts(root: NodeRoot("/"), sources: [hosts.path], mirror: settings.mirror.listen)
-            try GeneratedDirectory(path: forAgent, group: group).update(to: derived.forAgent)
-        }
         let mirror = RegistryHosts.Host(
             address: "http://\(settings.mirror.listen)",
             capabilities: settings.cluster.tagFallback > .zero ? ["pull", "resolve"] : ["pull"])
         let errors = try hosts.update(mirror, for: report.isPortOpenToAll ? [] : MirrorOptions.directories(settings))
         report.failure = errors.values.compactMap { $0 as? SystemError }.map { "\($0)" }.min()
         report.skipped = errors.filter { !($1 is SystemError) }.map { "\(hosts.path)/\($0): \($1)" }.sorted()
-    }
-
-    private func removeEntries() {
-        guard let certsDir else { return }
-        let errors = tolerating("cannot list the hosts") {
-            try NodeHosts(certsDir).update(RegistryHosts.Host(), for: [])
+        // Last, so that it includes the later directories, and its failure keeps no outdated entry.
+        if let forAgent {
+            let derived = try DerivedHosts(root: NodeRoot("/"), sources: [hosts.path], mirror: settings.mirror.listen)
+            try GeneratedDirectory(path: forAgent, group: group).update(to: derived.forAgent)
         }
-        for error in (errors ?? [:]).values { ToleratedErrors.note("cannot remove the mirror's entry", error) }
     }
 
     /// Before Linux 4.11 there is no such setting.
