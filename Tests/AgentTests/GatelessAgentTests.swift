@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ControlAPI
 import Logging
 import RegistryClient
@@ -28,6 +29,11 @@ import Testing
             #expect(try await agent.service.residency().images.isEmpty)
             _ = try await agent.service.faults()
             #expect(try await agent.service.doctor().checks.filter { $0.status == .fail } == [])
+            for (result, warnings) in [("certificate", 1), ("unauthorized", 0)] {
+                agent.metrics.observe(
+                    .exchange(host: "a.example", operation: .manifest, result: result, bytes: 0, elapsed: .zero))
+                #expect(try await agent.service.doctor().checks.filter { $0.name == "offload" }.count == warnings)
+            }
         } catch { Issue.record(error) }
         agent.stop()
         try await running.value

@@ -161,7 +161,8 @@ package final class AgentRuntime: Sendable {
         mirror =
             settings.mirror.enabled
             ? try MirrorEndpoint(
-                settings.mirror, directory: directory + "/mirror", budget: budget, registry: configuration.registry,
+                settings.mirror, directory: directory + "/mirror", budget: budget,
+                registry: MirrorReach.registry(configuration),
                 cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
                 outages: publicManifests.map {
@@ -298,7 +299,7 @@ package final class AgentRuntime: Sendable {
     package func reload(_ configuration: Configuration, from old: AgentSettings) async {
         let settings = configuration.settings
         registry.reconfigure(configuration.registry)
-        mirror?.reconfigure(configuration.registry)
+        mirror?.reconfigure(MirrorReach.registry(configuration))
         fetchQueue.post(
             .hydrationRate(settings.hydrate.rateBytesPerSecond, usesIdleDisk: settings.hydrate.isRateAutomatic))
         await images.take(settings)

@@ -41,6 +41,8 @@ struct AgentStart {
         added["CHUNKD_HUB_LISTEN"] = pod["HUB_LISTEN_PORT"].map { socketAddress(wildcard, $0) }
         added["CHUNKD_CLUSTER_ZONE"] = pod.zone
         added["CHUNKD_SNAPSHOTTER_UNPACKED"] = unpacked()
+        // A holder needs a gate, and agent.extraEnv applies to all pools.
+        if pod.mirrorSocket != nil { added["CHUNKD_CLUSTER_RETAIN"] = "0" }
         return added
     }
 

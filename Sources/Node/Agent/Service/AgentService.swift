@@ -9,6 +9,7 @@ import LinuxSystem
 import Mirror
 import OCISpec
 import Settings
+import Telemetry
 
 /// Routes each call of the control socket to the type that performs it. Thread-safe.
 package final class AgentService: ControlService {
@@ -67,7 +68,9 @@ package final class AgentService: ControlService {
         examiner = Doctor(
             gate: gate, fetchQueue: fetchQueue, catalogue: node.catalogue, disk: node.disk, cluster: cluster,
             stranded: images.stranded, snapshots: node.metrics.snapshots,
-            registries: RegistryDoctor(registry: node.registry, catalogue: node.catalogue, mirrored: mirrored),
+            registries: RegistryDoctor(
+                registry: node.registry, catalogue: node.catalogue, mirrored: mirrored,
+                needsLogins: !gate.isAbsent || settings.mirror.usesNodeCredentials),
             stateDirectory: settings.stateDirectory, gateSocket: settings.gateSocket)
     }
 
@@ -176,7 +179,9 @@ package final class AgentService: ControlService {
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
-        return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub)
+        let reach: [DoctorCheck] =
+            node.gate.isAbsent ? MirrorReach.checks(metrics: node.metrics.registry.exposition()) : []
+        return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub + reach)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

@@ -12,6 +12,8 @@ struct RegistryDoctor {
     let catalogue: Catalogue
     /// Registries whose OCI images chunkd mirrors.
     let mirrored: [String]
+    /// False if the node uses only the credentials of pulls.
+    var needsLogins: Bool = true
 
     /// Limit of registries that are asked. All are asked at once.
     private static let maxRegistries = 32
@@ -30,7 +32,9 @@ struct RegistryDoctor {
         var checks: [DoctorCheck] = await all.prefix(Self.maxRegistries).concurrentMap { name -> [DoctorCheck] in
             let examined = try? await withTimeout(Self.registryTimeout) { await registry.examine(registry: name) }
             guard let examined else { return [Self.silent(name)] }
-            return examined.map { Self.check($0, of: name, isConfigured: configured.contains(name)) }
+            return examined.map {
+                Self.check($0, of: name, isConfigured: configured.contains(name), needsLogin: needsLogins)
+            }
         }.joined().sorted { $0.name < $1.name }
         if all.count > Self.maxRegistries {
             let rest = all.dropFirst(Self.maxRegistries).joined(separator: ", ")
@@ -66,7 +70,9 @@ struct RegistryDoctor {
     }
 
     /// `isConfigured` is false for a registry that only images on this node name. Such a registry may be gone for good.
-    static func check(_ examined: RegistryExamination, of registry: String, isConfigured: Bool) -> DoctorCheck {
+    static func check(_ examined: RegistryExamination, of registry: String, isConfigured: Bool, needsLogin: Bool = true)
+        -> DoctorCheck
+    {
         let name = "registry \(registry)" + (examined.isMirror ? ", mirror \(examined.host)" : "")
         switch examined.answer {
         case .success(let answer):
@@ -79,6 +85,8 @@ struct RegistryDoctor {
                 case .accepted(let login): "accepts the \(login)"
                 }
             return DoctorCheck(name: name, status: .ok, found: "answers (\(transport)), \(login)")
+        case .failure(let error) where error.code == .unauthorized && !needsLogin:
+            return DoctorCheck(name: name, status: .ok, found: "requires credentials, which come from pulls")
         case .failure(let error):
             return DoctorCheck(
                 name: name, status: isConfigured ? .fail : .warn, found: error.message,

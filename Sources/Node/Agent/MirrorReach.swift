@@ -1,0 +1,42 @@
+import ControlAPI
+import HTTPTransfer
+import RegistryClient
+import Settings
+
+/// A mirror-only agent has neither the node's CAs nor its proxy, so it may not reach a registry that containerd does.
+enum MirrorReach {
+    private static let failures: [TransferError.Code] = [
+        .nameResolution, .connect, .connectTimeout, .connectionReset, .tls, .certificate, .proxy,
+    ]
+
+    /// containerd asks the mirror first for every blob, so a firewall that drops packets would delay each of them.
+    /// Requests for manifests ignore an open circuit, and close it once the registry responds.
+    static func registry(_ configuration: AgentRuntime.Configuration) -> RegistryConfiguration {
+        var registry: RegistryConfiguration = configuration.registry
+        guard configuration.settings.mirror.isOnly else { return registry }
+        registry.timeouts.connect = min(registry.timeouts.connect, .seconds(2))
+        registry.retry.circuitThreshold = 4
+        registry.retry.circuitOpenTime = .seconds(30)
+        return registry
+    }
+
+    /// A warning for each host on the metrics page that has failed and never responded. That includes token servers and
+    /// blob stores, and registries that no setting names.
+    static func checks(metrics: String) -> [DoctorCheck] {
+        var results: [Substring: Set<String>] = [:]
+        for line in metrics.split(separator: "\n") where line.hasPrefix("chunkd_registry_requests_total{") {
+            // The labels are host, operation and result.
+            let parts: [Substring] = line.split(separator: "\"")
+            if parts.count == 7 { results[parts[1], default: []].insert(String(parts[5])) }
+        }
+        return results.sorted { $0.key < $1.key }.compactMap { host, results in
+            guard results.allSatisfy({ TransferError.Code(rawValue: $0) != nil }),
+                let failure = failures.first(where: { results.contains($0.rawValue) })
+            else { return nil }
+            return DoctorCheck(
+                name: "offload", status: .warn,
+                found: "the agent cannot reach \(host) (\(failure.rawValue)), so containerd pulls from there by itself",
+                advice: "the agent has neither the node's CAs nor its proxy: see docs/install/mirror-only.md")
+        }
+    }
+}
