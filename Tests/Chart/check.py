@@ -50,16 +50,17 @@ def schema_errors(values):
 
 
 def check_mirror_pod(pod, values):
-    """At most the hosts directory is writable, and only for the relay."""
+    """At most the hosts directory is writable, and not for the agent."""
     mirror = values["mirror"]
-    wanted = [("relay", mirror["hostsDir"], False)] if mirror["hostsDir"] else []
+    later = [("relay", path, True) for path in mirror["laterHostsDirs"]]
+    wanted = [("relay", mirror["hostsDir"], False), *later, ("restore", mirror["hostsDir"], False)] if mirror["hostsDir"] else []
     if mirror["containerdRoot"]:
         wanted.append(("agent", mirror["containerdRoot"] + "/io.containerd.content.v1.content/blobs/sha256", True))
     paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
     containers = pod.get("initContainers", []) + pod["containers"]
-    found = [(container["name"], paths[mount["name"]], mount.get("readOnly", False))
+    found = [(container["name"], f"{paths[mount['name']]}/{mount.get('subPath', '')}".rstrip("/"), mount.get("readOnly", False))
              for container in containers for mount in container["volumeMounts"] if mount["name"] in paths]
-    expect(found == wanted and len(paths) == len(wanted), f"a mirror-only pod mounts {found} of {paths}")
+    expect(found == wanted and len(paths) == len({path for _, path, _ in wanted}), f"a mirror-only pod mounts {found} of {paths}")
     expect(not HOST & {container["name"] for container in containers}, "a mirror-only pod has a privileged container")
     expect(pod["hostNetwork"], "containerd cannot reach the mirror")
 
@@ -80,7 +81,7 @@ def check_pod(pod, values):
         expect(context.get("privileged") is False, f"{name}: privileged")
         added = {"add": ["NET_BIND_SERVICE"]} if name == "relay" else {}
         expect(context["capabilities"] == {"drop": ["ALL"], **added}, f"{name}: has capabilities")
-        expect((context["runAsNonRoot"] and context["runAsUser"] > 0) == (name != "relay"), f"{name}: may be root")
+        expect((context["runAsNonRoot"] and context["runAsUser"] > 0) == (name not in ("relay", "restore")), f"{name}: may be root")
         expect(context["allowPrivilegeEscalation"] is False, f"{name}: may gain rights")
         expect(context["seccompProfile"] == {"type": "RuntimeDefault"}, f"{name}: no seccomp profile")
         expect("host" not in mounts, f"{name}: sees the host")

@@ -3,7 +3,7 @@
 from typing import Any
 
 import yaml
-from helm import CHART, ROLE, Objects, expect, hook_events, node, pods_on, render, runs_on, template
+from helm import CHART, ROLE, APIServer, Objects, api_server, expect, hook_events, node, pods_on, render, runs_on, template
 
 HOOKS = "--set=hooks.enabled=true"
 
@@ -25,11 +25,29 @@ def agents(objects: Objects, target: Any) -> list[str]:
         is_mirror = settings.get("mirror", {}).get("only", False)
         expect(is_mirror == (pod["containers"][0]["name"] == "relay"), "a pod has the other mode's configuration")
         expect(not is_mirror or not {"snapshotter", "credentials"} & settings.keys(), "a mirror has a lazy node's settings")
+        expect(not is_mirror or "retain" not in settings["cluster"], "a mirror is a holder")
+        expect(not is_mirror or settings["controlSocket"] == "/run/chunkd/agent/control.sock", "the socket is in an open directory")
+        if ("DaemonSet", "chunkd-retain") in objects:
+            expect(settings["cluster"]["holders"] == "*", "the pools disagree about the holders")
         found.append(variables(item, "agent").get("CHUNKD_CLUSTER_RETAIN", "mirror" if is_mirror else "lazy"))
     return found
 
 
+def check_moves_without_hooks() -> None:
+    pool = "--set=mirror.nodes.label=pool,mirror.nodes.values={a}"
+    expect("hooks.enabled" in template(None, CHART, pool).stderr, "a pool is rendered without a choice of hooks")
+    APIServer.nodes = [node({"pool": "a"})]
+    APIServer.pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "agent"}, "status": {"phase": "Running"},
+                       "spec": {"nodeName": "node", "containers": [{"name": "gate"}]}}]
+    with api_server() as server:
+        for move in pool, "--set=mirrorOnly=true":
+            expect("drain it" in template(server, CHART, move, "--set=hooks.enabled=false").stderr, f"{move} stalls lazy pods")
+        APIServer.nodes[0]["spec"]["unschedulable"] = True
+        render(server, CHART, pool, "--set=hooks.enabled=false")
+
+
 def main() -> None:
+    check_moves_without_hooks()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
     for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),
                            ({"os": "talos", "pool": "system"}, "mirror")]:

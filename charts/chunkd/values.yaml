@@ -56,6 +56,8 @@ mirror:
   # -- containerd's `config_path` on mirror-only nodes. If empty, nothing is written, and the node's own settings must
   # name the mirror.
   hostsDir: /etc/containerd/certs.d
+  # -- The directories that follow it in `config_path`. They are mounted read-only, so that their settings keep applying.
+  laterHostsDirs: [/etc/docker/certs.d]
   # -- containerd's root on mirror-only nodes. Its blobs are mounted read-only, so that no layer is stored twice. May be empty.
   containerdRoot: /var/lib/containerd
   # -- Loopback port of the mirror on mirror-only nodes. It is below 1024, since it receives registry passwords.
@@ -63,7 +65,8 @@ mirror:
 
 retain:
   # -- Disk space, such as `50GiB`, in which a node keeps its share of recently used images and models
-  # (`cluster.retain`). If empty, none.
+  # (`cluster.retain`). If empty, none. This sets `chunkd.cluster.holders` to `*`, so any member can learn the names of
+  # private images; list the holders there to prevent that.
   size: ""
   nodes:
     # -- Node label that selects the nodes with that space.
@@ -171,7 +174,8 @@ controller:
   # -- Run the controller, which removes startup taints and tells the agents which nodes were removed. It is the only
   # pod that may change Nodes. See docs/install/autoscaling.md.
   enabled: true
-  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints. Turn it off only if you
+  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints, and the one
+  # that keeps users from labeling a running node into `mirror.nodes`. Turn it off only if you
   # may not manage such policies.
   admissionPolicy: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.

@@ -107,6 +107,9 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- if eq .Values.zone.from "value" -}}
 {{- $_ := set $cluster "zone" (required "zone.value is empty, and zone.from is value" .Values.zone.value) -}}
 {{- end -}}
+{{- if or .Values.retain.size (get .Values "_hasHolders") -}}
+{{- $_ := set $cluster "holders" "*" -}}
+{{- end -}}
 {{- $needed := dict "metrics" (dict "address" "0.0.0.0:4711") "log" (dict "format" "json") "cluster" $cluster -}}
 {{- if eq $mode.certificates "issuer" -}}
 {{- $prefix := printf "%s/%s" .Release.Namespace (include "chunkd.fullname" .) -}}
@@ -133,6 +136,8 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- if .Values.mirrorOnly -}}
 {{- $_ := set $needed "mirror" (dict "registries" "*") -}}
+{{- /* The agent refuses the volume itself, which is open to all users. */ -}}
+{{- $_ := set $needed "controlSocket" (printf "%s/agent/control.sock" (include "chunkd.runDir" .)) -}}
 {{- if .Values.mirror.hostsDir -}}
 {{- $_ := set $needed "hostsDir" "/etc/chunkd/node/certs.d" -}}
 {{- end -}}
@@ -150,6 +155,7 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
 {{- $_ := unset $all.preheat "images" -}}
 {{- if .Values.mirrorOnly -}}
+{{- $_ := unset $all.cluster "retain" -}}
 {{- $_ := mergeOverwrite $all.mirror (dict "enabled" true "only" true "listen" (printf "127.0.0.1:%d" (int64 .Values.mirror.port))) -}}
 {{- end -}}
 {{- if dig "snapshotter" "enabled" false $all -}}

@@ -30,6 +30,27 @@
 {{- end -}}
 {{- end -}}
 
+{{/* Without hooks, nothing completes the images of a node that becomes mirror-only. */}}
+{{- define "chunkd.checkMove" -}}
+{{- $pool := (fromYaml (include "chunkd.pools" .)).mirror -}}
+{{- if and (include "chunkd.mirrorNodes" .) (not (include "chunkd.hasHooks" .)) -}}
+{{- if and $pool (not (kindIs "bool" (get (.Values.hooks | default dict) "enabled"))) -}}
+{{- fail "mirror.nodes needs hooks.enabled=true to move nodes with lazy pods. If its nodes are new or drained, hooks.enabled=false will do" -}}
+{{- end -}}
+{{- $moving := dict -}}
+{{- range (lookup "v1" "Node" "" "").items -}}
+{{- if and (not .spec.unschedulable) (or (not $pool) (has (dig "labels" $pool.key "" .metadata) $pool.values)) -}}
+{{- $_ := set $moving .metadata.name true -}}
+{{- end -}}
+{{- end -}}
+{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
+{{- if and (eq (dig "status" "phase" "" .) "Running") (hasKey $moving .spec.nodeName) (eq (first .spec.containers).name "gate") -}}
+{{- fail (printf "%s would become mirror-only, which stalls its lazy pods: set hooks.enabled=true, or drain it first" .spec.nodeName) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* Sets `root` in its argument to one whose values describe the pool of mirror.nodes. */}}
 {{- define "chunkd.enterMirrorPool" -}}
 {{- $_ := include "chunkd.cluster" .root -}}
@@ -37,7 +58,7 @@
 {{- $_ = set $values "containerd" (dict "register" false) -}}
 {{- $_ = set $values "mirrorOnly" true -}}
 {{- $_ = set $values "chunkd" (omit $values.chunkd "snapshotter" "preheat" "hub" "indexer") -}}
-{{- $_ = unset ($values.chunkd.cluster | default dict) "retain" -}}
+{{- $_ = set $values "_hasHolders" (not (empty .root.Values.retain.size)) -}}
 {{- $_ = set . "root" (set (pick .root "Release" "Chart" "Capabilities" "Files") "Values" $values) -}}
 {{- end -}}
 
@@ -50,8 +71,12 @@ command:
   - relay
   - --config=/etc/chunkd/config.yaml
   - --to=/run/chunkd-mirror/mirror.sock
+  - --liveness=127.0.0.2:{{ .Values.mirror.port | int64 }}
   {{- with .Values.mirror.hostsDir }}
   - --certs-dir={{ . }}
+  {{- range without $.Values.mirror.laterHostsDirs . }}
+  - --later-dir={{ . }}
+  {{- end }}
   - --for-agent=/etc/chunkd/node/certs.d
   - --group={{ $.Values.agent.gid | int64 }}
   {{- end }}
@@ -61,11 +86,16 @@ securityContext:
   {{- $rights := dict "runAsNonRoot" false "runAsUser" 0 "runAsGroup" 0 "capabilities" (dict "add" (list "NET_BIND_SERVICE")) }}
   {{- mergeOverwrite (fromYaml (include "chunkd.unprivileged" .)) $rights | toYaml | nindent 2 }}
 resources: {{- toYaml .Values.gate.resources | nindent 2 }}
-# containerd would wait for a frozen relay, which no longer creates this file.
+startupProbe:
+  httpGet: {host: 127.0.0.2, port: {{ .Values.mirror.port | int64 }}, path: /livez}
+  periodSeconds: 1
+  failureThreshold: 60
+  terminationGracePeriodSeconds: 1
+# Pulls wait for a frozen relay until it is killed.
 livenessProbe:
-  exec: {command: [rm, /run/chunkd-doctor/alive]}
-  periodSeconds: 10
-  timeoutSeconds: 5
+  httpGet: {host: 127.0.0.2, port: {{ .Values.mirror.port | int64 }}, path: /livez}
+  periodSeconds: 3
+  timeoutSeconds: 3
   terminationGracePeriodSeconds: 1
 volumeMounts:
   - {name: config, mountPath: /etc/chunkd/config.yaml, subPath: config.yaml, readOnly: true}
@@ -73,10 +103,25 @@ volumeMounts:
   - {name: doctor, mountPath: /run/chunkd-doctor}
   {{- with .Values.mirror.hostsDir }}
   - {name: hosts, mountPath: {{ quote . }}}
+  {{- range $index, $path := without $.Values.mirror.laterHostsDirs . }}
+  - {name: hosts-{{ $index }}, mountPath: {{ quote $path }}, readOnly: true}
+  {{- end }}
   - {name: node, mountPath: /etc/chunkd/node}
   {{- /* For certificates that the hosts files name outside their directory. */}}
   {{- with $.Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- end }}
+{{- end -}}
+
+{{/* The container that removes the entries of a relay that is dead or frozen when the pod stops. */}}
+{{- define "chunkd.restore" -}}
+name: restore
+command: [/usr/bin/chunkctl, mirror, restore, --certs-dir={{ .Values.mirror.hostsDir }}]
+{{ include "chunkd.imageFields" . }}
+securityContext:
+  {{- mergeOverwrite (fromYaml (include "chunkd.unprivileged" .)) (dict "runAsNonRoot" false "runAsUser" 0 "runAsGroup" 0) | toYaml | nindent 2 }}
+resources: {{- toYaml .Values.gate.resources | nindent 2 }}
+volumeMounts:
+  - {name: hosts, mountPath: {{ quote .Values.mirror.hostsDir }}}
 {{- end -}}
 
 {{/* What a mirror-only pod has instead of the installer's directories. */}}
@@ -87,8 +132,12 @@ volumeMounts:
 - {name: node, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
 {{- with .Values.mirror.hostsDir }}
 - {name: hosts, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
+{{- range $index, $path := without $.Values.mirror.laterHostsDirs . }}
+- {name: hosts-{{ $index }}, hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}}
+{{- end }}
 {{- end }}
 {{- with .Values.mirror.containerdRoot }}
-- {name: blobs, hostPath: {path: {{ printf "%s/io.containerd.content.v1.content/blobs/sha256" . | quote }}}}
+# A wrong root is not created. Only the blobs are mounted, and a new node has none before it pulls this image.
+- {name: blobs, hostPath: {path: {{ quote . }}, type: Directory}}
 {{- end }}
 {{- end -}}

@@ -12,7 +12,8 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- $_ := set .Values "preheat" (.Values.preheat | default dict) -}}
 {{- $_ := set .Values "hub" (.Values.hub | default dict) -}}
 {{- $_ := set .Values "csi" (mergeOverwrite (dict "progressSeconds" 60) (.Values.csi | default dict)) -}}
-{{- $mirror := dict "hostsDir" "/etc/containerd/certs.d" "containerdRoot" "/var/lib/containerd" "port" 471 -}}
+{{- $mirror := dict "hostsDir" "/etc/containerd/certs.d" "containerdRoot" "/var/lib/containerd" "port" 471
+    "laterHostsDirs" (list "/etc/docker/certs.d") -}}
 {{- $_ := set .Values "mirror" (mergeOverwrite $mirror (.Values.mirror | default dict)) -}}
 {{- $_ := set .Values "retain" (.Values.retain | default dict) -}}
 {{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}

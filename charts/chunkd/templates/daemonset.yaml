@@ -97,6 +97,9 @@ spec:
       containers:
         {{- if $isMirror }}
         - {{ include "chunkd.relay" . | indent 10 | trim }}
+        {{- if .Values.mirror.hostsDir }}
+        - {{ include "chunkd.restore" . | indent 10 | trim }}
+        {{- end }}
         {{- else }}
         - name: gate
           command: [/usr/bin/chunkgate-host, supervise]
@@ -182,7 +185,7 @@ spec:
             - {name: node, mountPath: /etc/chunkd/node, readOnly: true}
             - {name: doctor, mountPath: /run/chunkd-doctor, readOnly: true}
             {{- if $hasBlobs }}
-            - {name: blobs, mountPath: /run/containerd-blobs, readOnly: true}
+            - {name: blobs, mountPath: /run/containerd-blobs, readOnly: true{{ if $isMirror }}, subPath: io.containerd.content.v1.content/blobs/sha256{{ end }}}
             {{- end }}
             {{- if eq $mode "issuer" }}
             {{- include "chunkd.issuerMounts" . | nindent 12 }}
