@@ -105,10 +105,10 @@ containerd_restarts() {
     on "$1" sh -c 'journalctl -b -o cat; cat /var/lib/rancher/*/agent/containerd/containerd.log 2>/dev/null' |
         awk '/msg="starting containerd"/ { starts++ } END { print starts - 1 }'
 }
-# signal_agent NODE SIGNAL
+# signal_agent NODE SIGNAL [CONTAINER]
 signal_agent() {
     local container
-    container=$(kubectl -n chunkd get "$(agent_pod "$1")" -o 'jsonpath={.status.containerStatuses[?(@.name=="agent")].containerID}')
+    container=$(kubectl -n chunkd get "$(agent_pod "$1")" -o "jsonpath={.status.containerStatuses[?(@.name=='${3:-agent}')].containerID}")
     on "$1" ctr -n k8s.io tasks kill -s "$2" "${container#*//}"
 }
 # installer_said NODE PATTERN
