@@ -103,7 +103,7 @@
 #   learn: true
 
 # preheat:
-#   # Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector` and `zones`.
+#   # Images to download and keep. An entry is a reference, or has the keys `image`, `nodeSelector`, `zones` and `retain`.
 #   images: []
 #   # YAML file with a list of further entries for `preheat.images`. It is checked every second.
 #   file: ""
@@ -213,6 +213,8 @@
 # mirror:
 #   # Serve the layers of OCI images to containerd, from peers first.
 #   enabled: false
+#   # Run without chunkgate: serve the mirror and peers, and mount nothing.
+#   only: false
 #   # Loopback address to serve the mirror on.
 #   listen: "127.0.0.1:4712"
 #   # Registries to mirror, `HOST[:PORT]`, or `*` for all.
