@@ -19,6 +19,21 @@ final class FakeGate: Sendable {
         var data: [Int: [UInt8]] = [:]
         var failed: [Int: UInt32] = [:]
         var waiting: Set<Int> = []
+        /// A copy of `data`, once the agent has asked for it to serve peers.
+        var file: File?
+
+        mutating func store(_ bytes: [UInt8], as chunk: Int) {
+            data[chunk] = bytes
+            waiting.remove(chunk)
+            try? file?.writeAll(bytes, at: index[chunk].range.lowerBound)
+        }
+
+        mutating func openFile() -> File? {
+            guard file == nil else { return file }
+            file = try? File.memory(name: "blob", size: Int(index.rawSize))
+            for (chunk, bytes) in data { store(bytes, as: chunk) }
+            return file
+        }
     }
 
     private struct Image {
@@ -46,6 +61,7 @@ final class FakeGate: Sendable {
         /// Writes fail with this, as on a full disk, until an image is removed.
         var writeErrno: UInt32?
         var isStopped = false
+        var givesFiles = false
         /// Answers to `list` that wait for `releaseLists`; nil when none has to wait.
         var heldLists: [[UInt8]]?
         /// Connections so far.
@@ -204,6 +220,9 @@ final class FakeGate: Sendable {
         if let event { try? session?.send(GateProtocol.encode(event)) }
     }
 
+    /// Lets the agent serve chunks to its peers.
+    func giveBlobFiles() { state.update { $0.givesFiles = true } }
+
     /// As a reboot does.
     func unmount(_ image: Digest) { state.update { $0.images[image]?.isMounted = false } }
     /// chunksnap has an image mounted or unmounted, which chunkd is told.
@@ -237,6 +256,12 @@ final class FakeGate: Sendable {
             {
                 // A request without a number wants no reply.
                 if case .extendDeadline = request, number == 0 { continue }
+                if case .blobFile(let blob) = request,
+                    let file = self.state.update({ $0.givesFiles ? $0.blobs[Int(blob)].openFile() : nil })
+                {
+                    try? socket.send(GateProtocol.encode(Self.refusal(0, "").0, number: number), descriptors: [file])
+                    continue
+                }
                 let frames = self.answer(request, message.descriptors).map {
                     GateProtocol.encode($0.0, number: $0.isReply ? number : 0)
                 }
@@ -382,8 +407,7 @@ final class FakeGate: Sendable {
             return filled(.mismatch)
         }
         state.counts.fills += 1
-        state.blobs[Int(at.blob)].data[chunk] = bytes
-        state.blobs[Int(at.blob)].waiting.remove(chunk)
+        state.blobs[Int(at.blob)].store(bytes, as: chunk)
         return filled(.resident)
     }
 
@@ -399,8 +423,7 @@ final class FakeGate: Sendable {
             return .filled(at: to, slot: slot, status: .mismatch, errno: 0)
         }
         state.counts.copies += 1
-        state.blobs[Int(to.blob)].data[Int(to.chunk)] = bytes
-        state.blobs[Int(to.blob)].waiting.remove(Int(to.chunk))
+        state.blobs[Int(to.blob)].store(bytes, as: Int(to.chunk))
         return .filled(at: to, slot: slot, status: .resident, errno: 0)
     }
 

@@ -69,6 +69,7 @@ import Testing
         _ body: (Node) async throws -> Void
     ) async throws {
         let fixture = number == 0 ? origin : try AgentFixture()
+        fixture.gate.giveBlobFiles()
         let files = try await authority.files("node-\(number)", force: true)
         let port = number == 0 ? seed : try Ports.free()
         var settings: AgentSettings = fixture.onlyWhatIsRead
