@@ -46,7 +46,8 @@ def test_preheat_entry_follows_its_tag(pools):
 
 def publish(pools, mebibytes, access):
     files = {"config.json": b"{}", WEIGHTS: pools.random.randbytes(mebibytes * MEBIBYTE + 1)}
-    directory = pools.fleet.directory / "model"
+    # The stand-in caches digests by path, across tests.
+    directory = pools.fleet.directory / f"model-{access}-{mebibytes}"
     directory.mkdir()
     for name, content in files.items():
         (directory / name).write_bytes(content)
