@@ -31,6 +31,18 @@ import Testing
     }
 }
 
+@Suite struct RetentionOfferTests {
+    @Test func anOfferTakesAFewNamesOfItsOwnRepository() throws {
+        let digest: Digest = try #require(Digest(hex: String(repeating: "a", count: 64)))
+        let pinned: String = "r.example/app@\(digest)"
+        var offer = RetentionOffer(manifest: digest, reference: pinned, lastUsed: 0, layers: [])
+        offer.add(names: ["r.example/app:4", "r.example/other:1", "no name", pinned])
+        #expect(offer.names == ["r.example/app:4"])
+        offer.add(names: ["r.example/app:3", "r.example/app:1", "r.example/app:2", "r.example/app:1"])
+        #expect(offer.names == ["r.example/app:1", "r.example/app:2", "r.example/app:3"])
+    }
+}
+
 @Suite struct RetentionDrainTests {
     @Test(arguments: RetentionProgress.Reason.allCases, [false, true])
     func aDrainWaitsOnlyForWhatMayBeRetained(reason: RetentionProgress.Reason, expectsIndex: Bool) {

@@ -15,6 +15,7 @@ def test_prepared_rollout(pools):
     equal((reply["download"]["manifestDigest"], reply["retention"]["copies"]), (image.manifest, 2))
     equal([line for node in pools.nodes for line in node.new_problems() if "retain" in line or "retention" in line], [])
     pools.night(holders[0])
+    assert f"{image.reference}  " in (text := holders[1].text("images", "--cluster", image.reference)), text
     pools.check_morning(image)
 
 

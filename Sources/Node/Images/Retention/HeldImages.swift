@@ -109,6 +109,7 @@ final class HeldImages {
             if entry.obstacle == .noSpace { entry.obstacle = .copying }
         }
         entry.offeredAt = .now
+        entry.offer.add(names: offer.names ?? [])
         if offer.residentChunks > 0 {
             entry.sources = entry.sources.filter { $0 != peer }.suffix(Self.maxSources - 1) + [peer]
             entry.usedAt = .now

@@ -22,6 +22,8 @@ struct RetentionOffer: Codable, Equatable, Sendable {
         var segments: RetentionSegments { RetentionSegments(chunkCount: Int(chunks), rawSize: bytes) }
     }
 
+    private static let nameLimit: (count: Int, bytes: Int) = (3, 255)
+
     let manifest: Digest
     /// Pinned by a digest.
     var reference: String
@@ -31,6 +33,8 @@ struct RetentionOffer: Codable, Equatable, Sendable {
     var traceChunks: Int = 0
     /// It changes while the sender downloads the image.
     var residentChunks: UInt64 = 0
+    /// The references by which nodes have used it. They are unverified, so they are shown but never resolved.
+    var names: [String]?
 
     var ids: [WireID] { layers.map { WireID($0.id) } }
 
@@ -41,6 +45,16 @@ struct RetentionOffer: Codable, Equatable, Sendable {
             layers.allSatisfy({ (1...RetainedLayer.maxBytes).contains($0.bytes) })
         else { return nil }
         return parsed.name
+    }
+
+    /// Adds those of its own repository. The order of calls does not matter, so holders come to agree.
+    mutating func add(names new: [String]) {
+        guard !new.isEmpty, let repository: String = (try? Reference(reference))?.name else { return }
+        let parsed: [Reference] = new.compactMap { try? Reference($0) }.filter { $0.name == repository }
+        let valid: [String] = parsed.map(\.canonical).filter {
+            $0 != reference && $0.utf8.count <= Self.nameLimit.bytes
+        }
+        names = Array(Set(valid).union(names ?? []).sorted().prefix(Self.nameLimit.count))
     }
 }
 

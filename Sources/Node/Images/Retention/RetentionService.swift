@@ -71,7 +71,7 @@ package final class RetentionService {
     /// Counts an image on this node as used now, and briefly waits for the holders' answers.
     package func request(_ image: Digest) async {
         await update()
-        used.noteUse(of: image)
+        await used.noteUse(of: image)
         if let held = holder?.images, var offer = held.entries[image]?.offer {
             offer.lastUsed = UInt64(max(0, WallClock.seconds))
             held.take(offer, from: cluster.own)
@@ -95,6 +95,9 @@ package final class RetentionService {
         if !hasHolders { return RetentionProgress(reason: .noHolders) }
         return statuses[image] ?? RetentionProgress(reason: .copying)
     }
+
+    /// The references by which nodes have used this holder's images. They are only for display.
+    package func names() -> [Digest: [String]] { holder?.images.offers.compactMapValues(\.names) ?? [:] }
 
     /// Nil without holders.
     package func summary() -> RetentionSummary? {

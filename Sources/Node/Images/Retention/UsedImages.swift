@@ -38,7 +38,11 @@ final class UsedImages {
         return indexingAt[image].map { .now < $0 + time } == true
     }
 
-    func noteUse(of image: Digest) { uses[image]?.offer.lastUsed = UInt64(max(0, WallClock.seconds)) }
+    func noteUse(of image: Digest) async {
+        let names: [String] = await describe(image)?.names ?? []
+        uses[image]?.offer.add(names: names)
+        uses[image]?.offer.lastUsed = UInt64(max(0, WallClock.seconds))
+    }
 
     /// - Parameter retained: images of which the holders need no more chunks.
     func update(retained: Set<Digest>) async {
@@ -95,8 +99,10 @@ final class UsedImages {
         let reference: Reference =
             generated.first { $0.tag.map { HubRevision.isGitID($0) } == true } ?? generated.first
             ?? origin.byDigest(image)
-        return RetentionOffer(
+        var offer = RetentionOffer(
             manifest: image, reference: reference.canonical,
             lastUsed: UInt64(max(0, min(record.lastUsed, WallClock.seconds))), layers: [])
+        offer.add(names: record.references)
+        return offer
     }
 }

@@ -159,7 +159,10 @@ enum ClusterText {
     static func name(of entry: ClusterPreheat) -> String { entry.reference ?? "(listed on other nodes)" }
 
     private static func name(of image: ClusterImage) -> String {
-        image.manifestDigest == nil ? "(private \(image.id.prefix(12)))" : ImagesText.name(image.references)
+        guard let digest: Digest = image.manifestDigest else { return "(private \(image.id.prefix(12)))" }
+        // Holders open every image by its digest, which has its own column.
+        let names: [String] = image.references.filter { image.retention == nil || !$0.hasSuffix("@\(digest)") }
+        return ImagesText.name(names.isEmpty ? image.references : names)
     }
 
     /// The nodes on which an entry is not ready, with their states.
