@@ -19,11 +19,16 @@ def test_prepared_rollout(pools):
     pools.check_morning(image)
 
 
+def savings(nodes):
+    return [(node.metric("chunkd_plain_pull_bytes_total"), node.request("/v1/stat")["traffic"]["neverNeededBytes"]) for node in nodes]
+
+
 @pytest.mark.long
 def test_use_alone_retains(pools):
     """The large layer exceeds each holder's budget, and the worker vanishes without a drain."""
     holders, worker, image = pools.add_holders(3, "140MiB"), pools.add(), pools.app(mebibytes=150)
     size = sum(len(content) for layer in image.layers for content in pools.files[layer.diff_id].values())
+    before = savings(holders)
     pools.run(worker, image)
     pools.await_state(image.manifest)
     assert (sent := pools.registry.sent[image.layers[0].digest]) <= 1.01 * len(image.layers[0].blob), f"the registry sent {sent} bytes"
@@ -31,6 +36,7 @@ def test_use_alone_retains(pools):
     assert max(shares) <= 140 * MEBIBYTE and sum(shares) <= 2.2 * size, f"shares of {size} bytes: {shares}"
 
     pools.night()
+    equal(savings(holders), before)
     text = holders[0].text("images", "--cluster")
     assert all(part in text for part in (image.reference, "2 copies", "140 MiB")), text
     eventually("the metric", lambda: holders[0].metric('chunkd_retention_images{copies="2",reason="none"}'), lambda count: count >= 1)

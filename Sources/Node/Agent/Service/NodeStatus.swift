@@ -100,7 +100,13 @@ final class NodeStatus: Sendable {
         fill(&reply, counters)
         reply.images = (try? await summaries()) ?? []
         reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.fullyCached))
-        return summarized(reply, preheat, adding: KernelDoctor.problems(counters))
+        // The shares of other holders are no saving.
+        let retained: Set<Digest> = await images.table.retained
+        var used: StatReply = reply
+        used.images.removeAll { retained.contains($0.manifestDigest) }
+        reply = summarized(reply, preheat, adding: KernelDoctor.problems(counters))
+        reply.traffic = traffic(used)
+        return reply
     }
 
     private func summarized(_ stat: StatReply, _ preheat: PreheatReport, adding more: [HealthProblem] = []) -> StatReply

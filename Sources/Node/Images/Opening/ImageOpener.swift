@@ -190,7 +190,8 @@ package struct ImageOpener {
                 // Only now, since containers may be reading layers that the request does not name.
                 if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
                 do throws(AgentError) {
-                    try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
+                    try await adopt(
+                        opened, manifest.keys, isDescribed: true, pulled: manifest.request.isRetention ? [] : blobs)
                     break
                 } catch {
                     tries += 1

@@ -39,7 +39,7 @@ package final class ImageTable {
     /// Whether it has all images of the gate.
     var isComplete: Bool = false
     /// The images that this node has only as a holder.
-    var retained: Set<Digest> = []
+    package internal(set) var retained: Set<Digest> = []
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 
