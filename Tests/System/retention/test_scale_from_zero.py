@@ -47,17 +47,37 @@ def test_use_alone_retains(pools):
     assert all(received[holder.name] > MEBIBYTE for holder in pools.holders), f"not all holders have sent: {received}"
 
 
-@pytest.mark.long
-def test_drain_leaves_data_index_and_trace(pools):
-    holders, worker, image = pools.add_holders(3), pools.add(), pools.app()
+def learn_trace(pools, worker, image):
     worker.containerd.pull(image)
     with worker.containerd.container(image) as container:
         pools.check_files(container.root, image)
         rig.until(60, "the worker learns a trace", lambda: any(traced(worker, image, image.layers[0])))
+
+
+@pytest.mark.long
+def test_drain_leaves_data_index_and_trace(pools):
+    holders, worker, image = pools.add_holders(3), pools.add(), pools.app()
+    learn_trace(pools, worker, image)
     pools.drain(worker)
     pools.night(holders[0])
     node = pools.check_morning(image)
     eventually("the learned trace is replayed", lambda: node.metric(REPLAYS), bool, 30)
+
+
+@pytest.mark.long
+def test_pod_on_a_holder(pools):
+    """chunkgate has the image already, so the agent gets no request for it."""
+    holders, worker, image = pools.add_holders(3), pools.add(), pools.app()
+    learn_trace(pools, worker, image)
+    pools.drain(worker)
+    pools.night()
+    holder = min(holders, key=pools.stored)
+    pools.registry.sent.clear()
+    holder.containerd.pull(image)
+    with holder.containerd.container(image) as container:
+        eventually("the learned trace is replayed", lambda: holder.metric(REPLAYS), bool, 30)
+        pools.check_files(container.root, image)
+    pools.check_not_downloaded(*image.layers, nodes=3)
 
 
 @pytest.mark.long

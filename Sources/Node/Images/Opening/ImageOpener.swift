@@ -95,13 +95,15 @@ package struct ImageOpener {
 
     /// Serves what the gate has of an image now, if anything. It never pulls: containerd may be removing the image's
     /// layers one by one. The caller holds the image's lock.
-    func serve(_ opened: GateClient.Opened) async throws {
+    /// - Parameter replaysTrace: containerd has just mounted it without a request to this agent.
+    func serve(_ opened: GateClient.Opened, replaysTrace: Bool = false) async throws {
         let stored: ResolvedManifest = try await resolver.storedManifest(opened.info.manifest)
         if opened.info.isPartial {
             _ = try await follow(opened, stored)
         } else {
             _ = try await openNow(
-                access.authorize(stored.scoped(to: nil), access.admit(opened)), name: nil, mount: false)
+                access.authorize(stored.scoped(to: nil), access.admit(opened)), name: nil, mount: false,
+                replaysTrace: replaysTrace)
         }
     }
 
@@ -165,7 +167,9 @@ package struct ImageOpener {
         return try await openNow(access.authorize(pulled, admission), name: name, mount: mount)
     }
 
-    private func openNow(_ image: AuthorizedImage, name: String?, mount: Bool) async throws -> GateProtocol.ImageInfo {
+    private func openNow(
+        _ image: AuthorizedImage, name: String?, mount: Bool, replaysTrace: Bool = false
+    ) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
         if manifest.request.isRetention {
@@ -174,7 +178,7 @@ package struct ImageOpener {
             table.retained.remove(manifest.digest)
         }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
-        let lookup = mount ? replayer.lookForTrace(manifest, known: known) : nil
+        let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
         do {
             await peers.join(manifest, isMounting: true)
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)

@@ -406,10 +406,11 @@ package final class GateSync {
             opened.info, table.states[opened.info.manifest]
         )
         table.states[info.manifest]?.info.mounted = true
+        let wasRetained: Bool = table.retained.remove(info.manifest) != nil
         let isCurrent: Bool =
             info.isPartial && state?.info.isPartial == true && state?.isDescribed == true
             && state?.names == info.blobs.map(\.digest)
-        if !isCurrent { try await opener.serve(opened) }
+        if !isCurrent { try await opener.serve(opened, replaysTrace: wasRetained) }
     }
 
     private func findOrForget(_ digest: Digest) async throws -> GateClient.Opened? {
