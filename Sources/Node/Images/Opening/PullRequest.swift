@@ -6,7 +6,9 @@ import RegistryClient
 
 /// Who wants an image, how urgently, and which of its layers. A value.
 package struct PullRequest: Sendable {
-    struct NotLazy: Error {}
+    struct NotLazy: Error, CustomStringConvertible {
+        var description: String { "it has no trusted lazy index" }
+    }
 
     package typealias RoomCheck = @Sendable (_ bytes: UInt64) async throws -> Void
 

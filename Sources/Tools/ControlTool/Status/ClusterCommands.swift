@@ -146,7 +146,12 @@ struct DrainCommand: AsyncParsableCommand {
         try Console.show(reply, as: common.output) {
             let fetched = "\(reply.images) mounted images, \(reply.filledChunks) chunks fetched"
             let told = reply.announced ? "the cluster knows that this node is leaving" : "this node has no peers"
-            let retained: String = reply.unretainedImages.map { "; \($0) images not retained" } ?? ""
+            let retained: String =
+                switch reply.unretainedImages {
+                case nil: ""
+                case 0?: "; all shared images retained"
+                case let count?: "; \(count) image\(count == 1 ? "" : "s") not retained"
+                }
             return "\(fetched)\(retained); \(told); \(Table.seconds(reply.seconds))"
         }
         if reply.missingChunks > 0 {
