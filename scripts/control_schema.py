@@ -78,6 +78,8 @@ class Schema:
             return {"enum": self.enums[full]}
         if full not in self.structs:
             raise SystemExit(f"generate: no schema for {full}: add it to LEAVES, or its module to MODULES")
+        if BODY.fullmatch(full):
+            return self.object(full, is_nested=True)
         # A type within another is that one's alone.
         return self.object(full) if full.count(".") > 1 else self.reference(full)
 
@@ -88,10 +90,10 @@ class Schema:
             self.definitions[name] = self.object(full)
         return {"$ref": f"#/$defs/{name}"}
 
-    def object(self, full: str) -> Json:
+    def object(self, full: str, is_nested: bool = False) -> Json:
         properties: Json = {}
         required: list[str] = []
-        if body := BODY.fullmatch(full):
+        if not is_nested and (body := BODY.fullmatch(full)):
             is_reply = body[1] == "Reply"
             properties["apiVersion"] = VERSION if is_reply else {**VERSION, "description": "`chunkd/v1`, or left out."}
             required += ["apiVersion"] if is_reply else []
