@@ -296,9 +296,7 @@ final class Holder {
         _ planner: inout RetentionPlanner
     ) async -> Int {
         let segments: RetentionSegments = layer.description.segments
-        let sources: Set<NodeName> = Set(users.suffix(4) + wanted.prefix(2).flatMap(\.sources)).subtracting([
-            peers.own.name
-        ])
+        let sources = Set(users.suffix(4) + wanted.prefix(2).flatMap(\.sources)).subtracting([peers.own.name])
         let repairs = Set(wanted.filter(\.isRepair).map(\.segment))
         var runs: [Range<Int>] = []
         var bytes: (all: Int, repair: Int) = (0, 0)
