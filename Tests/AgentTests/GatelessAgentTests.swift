@@ -29,6 +29,14 @@ import Testing
             #expect(try await agent.service.residency().images.isEmpty)
             _ = try await agent.service.faults()
             #expect(try await agent.service.doctor().checks.filter { $0.status == .fail } == [])
+            let image: String = "a.example/app:1"
+            let explained = await #expect(throws: ControlError.self) {
+                try await agent.service.explain(ExplainRequest(subject: image))
+            }
+            let retained = await #expect(throws: ControlError.self) {
+                try await agent.service.retain(RetainRequest(reference: image)) { _ in }
+            }
+            #expect(explained?.code == .unsupported && retained?.code == .unsupported)
             for (result, warnings) in [("certificate", 1), ("unauthorized", 0)] {
                 agent.metrics.observe(
                     .exchange(host: "a.example", operation: .manifest, result: result, bytes: 0, elapsed: .zero))

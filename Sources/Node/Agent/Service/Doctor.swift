@@ -93,7 +93,9 @@ struct Doctor {
                 ? DoctorCheck(name: "space", status: .ok, found: found)
                 : DoctorCheck(
                     name: "space", status: .warn, found: found,
-                    advice: "run chunkctl gc, set quota.highWater, or give the cache a larger disk")
+                    advice: gate.isAbsent
+                        ? "free space on the node's disk; layers that do not fit bypass the mirror"
+                        : "run chunkctl gc, set quota.highWater, or give the cache a larger disk")
         } catch {
             return DoctorCheck(
                 name: "space", status: .fail, found: "\(error)",

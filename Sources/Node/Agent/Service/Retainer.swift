@@ -21,6 +21,7 @@ final class Retainer: Sendable {
 
     func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply {
         let start = Monotonic.now
+        try await prefetcher.images.sync.waitUntilSynced()
         let service: RetentionService = try await service(for: request.reference, progress: progress)
         // This also offers the image to the indexer.
         let download: PrefetchReply = try await prefetcher.prefetch(

@@ -188,7 +188,9 @@ package final class GateSync {
     /// A gate that is being replaced is waited for. One that has been away for longer is an error at once.
     package func waitUntilSynced() async throws {
         guard !dependencies.gate.isAbsent else {
-            throw AgentError(.gateAway, "this node is only a mirror (mirror.only), and stores no images")
+            throw ControlError(
+                .unsupported, "this node is only a mirror (mirror.only), and stores no images",
+                hint: "run this on a lazy node; chunkctl stat shows what the mirror has served")
         }
         let end = ContinuousClock.now + Self.syncTimeout
         while !isSynced || dependencies.gate.current == nil {
