@@ -100,7 +100,7 @@ struct ChartHook: Sendable {
             }
             if let change = set.patch(noting: sick.count) { try await patch(name, change) }
             if let change = set.stayingPatch {
-                say("taking back the uninstall of \(name)")
+                say("restoring the pod template of \(name)")
                 try await patch(name, change)
             }
             try await disown(name)
