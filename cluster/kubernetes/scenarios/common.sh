@@ -130,10 +130,11 @@ spared_the_registry() {
     fi
     at_most "$found" 0.02 "$4"
 }
-# is_partial NODE IMAGE: mounted, and not all of it is on the node.
+# is_partial NODE IMAGE: mounted, and not all of it is on the node. Node $holder may know it only by its digest.
 is_partial() {
-    agent "$1" images -o json | jq -e --arg name "$2:1" \
-        'any(.images[]; .mounted and any(.references[]; . == $name) and any(.blobs[]; .residentChunks < .chunks))' >/dev/null
+    agent "$1" images -o json | jq -e --arg name "$2" --argjson holds $(($1 == ${holder:-0})) 'any(.images[]; .mounted and
+        any(.references[]; . == $name + ":1" or ($holds == 1 and startswith($name + "@"))) and
+        any(.blobs[]; .residentChunks < .chunks))' >/dev/null
 }
 is_completing() { kubectl -n chunkd logs "$(agent_pod "$1")" -c gate | grep -q 'completing image'; }
 # completes_before_leaving NODE IMAGE: an uninstall is waiting for the rest of this image.
