@@ -42,6 +42,12 @@ import Testing
         #expect(other == .proceed)
     }
 
+    @Test mutating func aListingAfterTheStatisticsDoesNotWaitButAPullsLastTryDoes() {
+        add(1)
+        let arrivals = [0, 1, 10, 11, 12].map { arrive(hasLease: false, at: $0 * second) }
+        #expect(arrivals == [.hide, .hide, .hide, .hide, .wait(1)])
+    }
+
     @Test mutating func pullsWithoutALeaseWaitAfterTheirPrepareOrTheirSecondStat() {
         add(1, hasLease: false)
         let arrivals = [arrive(hasLease: false), arrive(hasLease: false), arrive(hasLease: false, at: second)]

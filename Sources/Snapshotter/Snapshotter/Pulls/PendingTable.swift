@@ -44,7 +44,10 @@ struct PendingTable {
         var waiters: Int = 0
         /// Pulls without a lease whose `Stat` has not come yet.
         var announced: Int = 0
-        var hiddenAt: Int64?
+        /// The calls without a lease that were refused in quick succession, and the time of the last.
+        var hidden: (count: Int, time: Int64) = (0, 0)
+        /// The next such call is taken for a pull. Where pulls have leases, the second is more likely a listing.
+        var maxHidden: Int = 2
     }
 
     /// The answers for the pulls that repeat `Prepare` after a removal.
@@ -89,7 +92,9 @@ struct PendingTable {
         let number: Int =
             current[key] ?? insert(Entry(key: key, record: record, since: record.created, phase: .fetching))
         entries[number]?.attempts.insert(attempt)
-        if !hasLease { entries[number]?.announced += 1 }
+        guard !hasLease else { return }
+        entries[number]?.announced += 1
+        entries[number]?.maxHidden = 1
     }
 
     /// Notes the end of any attempt, pending or not. One success is enough, since the gate has verified the layer's name.
@@ -124,10 +129,11 @@ struct PendingTable {
     mutating func arrive(at key: Key, hasLease: Bool, now: Int64) -> Arrival {
         guard let number: Int = current[key], var entry: Entry = entries[number] else { return .proceed }
         defer { entries[number] = entry }
+        if now - entry.hidden.time > Self.repeatTime { entry.hidden.count = 0 }
         if !hasLease, entry.announced > 0 {
             entry.announced -= 1
-        } else if !hasLease, entry.phase == .fetching, entry.hiddenAt.map({ now - $0 > Self.repeatTime }) ?? true {
-            entry.hiddenAt = now
+        } else if !hasLease, entry.phase == .fetching, entry.hidden.count < entry.maxHidden {
+            entry.hidden = (entry.hidden.count + 1, now)
             return .hide
         }
         entry.waiters += 1
