@@ -37,6 +37,12 @@ class Job:
     downloads: bool = False
     # Needs the machine to itself.
     alone: bool = False
+    # Uses less than a third of a core, so two such jobs share a worker.
+    waits: bool = False
+
+    @property
+    def load(self) -> float:
+        return 0.5 if self.waits and not self.alone else 1
 
 
 @dataclass(frozen=True)
@@ -119,12 +125,19 @@ class Queue:
 
     def run_together(self, jobs: list[Job], workers: int) -> list[Result]:
         results = []
-        with concurrent.futures.ThreadPoolExecutor(workers) as pool:
-            futures = [pool.submit(self.run_job, job) for job in sorted(jobs, key=lambda job: -job.seconds)]
+        queued = sorted(jobs, key=lambda job: -job.seconds)
+        loads: dict[concurrent.futures.Future[Result], float] = {}
+        with concurrent.futures.ThreadPoolExecutor(2 * workers) as pool:
             try:
-                for future in concurrent.futures.as_completed(futures):
-                    results.append(future.result())
-                    print(results[-1], flush=True)
+                while queued or loads:
+                    for job in list(queued):
+                        if sum(loads.values()) + job.load <= workers:
+                            queued.remove(job)
+                            loads[pool.submit(self.run_job, job)] = job.load
+                    for future in concurrent.futures.wait(loads, return_when=concurrent.futures.FIRST_COMPLETED).done:
+                        del loads[future]
+                        results.append(future.result())
+                        print(results[-1], flush=True)
             finally:
                 pool.shutdown(wait=False, cancel_futures=True)
                 for process in list(self.running):

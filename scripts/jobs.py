@@ -50,14 +50,14 @@ ENGINE_SAMPLE = (
 
 
 def swift(name: str, seconds: int, select: str, skip: str = "", shards: int = 1, needs: Needs = Needs.NOTHING, engine: str = "",
-          alone: bool = False) -> list[Job]:  # fmt: skip
+          alone: bool = False, waits: bool = False) -> list[Job]:  # fmt: skip
     """Swift tests. `seconds` is the time of each shard."""
     command = f"scripts/run-tests --filter '{select}'" + (f" --skip '{skip}'" if skip else "")
     if engine:
         command = f"CHUNKD_ENGINE={engine} {command}"
     if shards == 1:
-        return [Job(name, seconds, command, needs, alone=alone)]
-    return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs) for index in range(1, shards + 1)]
+        return [Job(name, seconds, command, needs, alone=alone, waits=waits)]
+    return [Job(f"{name}-{index}", seconds, f"{command} --shard {index}/{shards}", needs, waits=waits) for index in range(1, shards + 1)]
 
 
 def slow_scenarios(directory: str, option: str = "") -> str:
@@ -83,12 +83,12 @@ CHECK = [
 
 TEST = [
     Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
-    *swift("unit-agent", 500, "^AgentTests[.]"),
+    *swift("unit-agent", 500, "^AgentTests[.]", waits=True),
     # Split by module, because Swift Testing is slow to match the thousand names of a shard.
     *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|^AgentTests[.]"),
     *swift("unit-2", 380, "^[^A-H]", skip=SYSTEM),
     *swift("end-to-end", 360, "^EndToEndTests[.]", skip=f"{VARIANTS}|{SLOW}", shards=4, needs=FANOTIFY),
-    *swift("kernel", 100, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY),
+    *swift("kernel", 170, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY, waits=True),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
     *swift("engine-fuse", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine="fuse"),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
@@ -98,13 +98,13 @@ TEST = [
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
     Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py --rounds 2", ROOT),
-    Job("sources", 140, f"{PYTEST}/tenants/test_sources.py", ROOT),
-    Job("agent-outages-2.1", 120, f"{PYTEST}/agent_outages", ROOT),
+    Job("sources", 190, f"{PYTEST}/tenants/test_sources.py", ROOT, waits=True),
+    Job("agent-outages-2.1", 180, f"{PYTEST}/agent_outages", ROOT, waits=True),
     Job("layers", 200, f"{PYTEST}/layers", ROOT),
-    Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT),
+    Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT, waits=True),
     Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
-    Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT),
+    Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT, waits=True),
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("retention", 40, f"{PYTEST}/retention", ROOT),
@@ -142,10 +142,11 @@ LONG = [
     Job("layers", 300, f"{PYTEST}/layers --stacks 300", ROOT),
     Job("layers-1.7", 150, f"{PYTEST}/layers --stacks 100 --containerd 1.7", ROOT),
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100", ROOT) for engine in OLDER_ENGINES),
-    Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT),
+    Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT, waits=True),
     Job("installer-1.7", 200, f"Tests/Packaging/check-installer {PROGRAMS} 1.7", ROOT),
-    Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT),
-    *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT) for version in ("1.7", "2.1")),
+    Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT, waits=True),
+    *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT, waits=True)
+      for version in ("1.7", "2.1")),
     Job("histories-mirror-only", 400, f"{HISTORIES} 2.1 --mirror-only --seconds 300 --keep-going", ROOT),
     Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),

@@ -59,6 +59,12 @@ class QueueTests(unittest.TestCase):
         self.run_jobs(*queued, workers=1)
         self.assertEqual(order.read_text().split(), ["a", "b", "c"])
 
+    def test_two_waiting_jobs_share_a_worker_but_not_with_a_busy_one(self):
+        meet = "cd {}; touch {}; until [ -e a ] && [ -e b ]; do sleep 0.01; done; echo waited >>order"
+        first, second = (Job(name, seconds, meet.format(self.directory, name), waits=True) for name, seconds in (("a", 3), ("b", 1)))
+        self.run_jobs(first, Job("busy", 2, f"echo busy >>{self.directory}/order"), second, workers=1)
+        self.assertEqual((self.directory / "order").read_text().split(), ["waited", "waited", "busy"])
+
     def test_only_a_pass_of_the_same_command_on_the_same_programs_counts(self):
         marker = self.directory / "marker"
         marker.touch()
