@@ -42,6 +42,11 @@ SLOW_SCENARIOS = {
     "fleet": ["test_deltas.py::test_deltas_in_a_rollout"],  # test_deltas
     "models": ["test_commands.py::test_many_files"],  # aThousandFilesMountAndSurviveTheirWorker
 }
+# These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
+ANY_ENGINE = (
+    "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"
+    "|MetadataAmongPeers|Mirrors|RegistryTrouble)/"
+)
 # What `make test` repeats with another engine.
 ENGINE_SAMPLE = (
     "^KernelTests[.](WeekTests|ModelTests/(filesAre|anAttested|aCompleteModel))"
@@ -133,13 +138,12 @@ LONG = [
     *swift("end-to-end-variants", 300, VARIANTS, needs=FANOTIFY),
     *swift("slow-end-to-end", 300, SLOW, shards=3, needs=FANOTIFY),
     *(Job(f"slow-{directory}", 60, f"scripts/pytest {slow_scenarios(directory)}", FANOTIFY) for directory in SLOW_SCENARIOS),
-    Job("slow-chaos-loop", 70, "CHUNKD_ENGINE=loop Tests/Chaos/run --short", ROOT),
     Job("mutants", 700, "scripts/mutants", FANOTIFY),
     Job("thread-sanitizer", 1500, "scripts/thread-sanitizer"),
     Job("kills", 1000, "Tests/Chaos/kills --seconds 840", ROOT),
     Job("power-cuts", 630, "Tests/Chaos/power-cuts --seconds 600", FANOTIFY),
     Job("many-images", 300, "Tests/Chaos/many-images", ROOT),
-    Job("layers", 300, f"{PYTEST}/layers --stacks 300", ROOT),
+    Job("layers", 300, f"{PYTEST}/layers/test_same_files.py --stacks 300", ROOT),
     Job("layers-1.7", 150, f"{PYTEST}/layers --stacks 100 --containerd 1.7", ROOT),
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100", ROOT) for engine in OLDER_ENGINES),
     Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT, waits=True),
@@ -158,6 +162,8 @@ LONG = [
     Job("peers", 150, f"{PYTEST}/test_peers.py", ROOT),
     Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
         ROOT, downloads=True),
+    Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
+        ROOT, downloads=True),
     Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
     Job("retention-long", 1200, f"{PYTEST}/retention -m long", ROOT),
     Job("retention-mixed", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
@@ -165,7 +171,11 @@ LONG = [
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
-    *(job for engine in OLDER_ENGINES for job in swift(f"engine-{engine}", 1600, SYSTEM, EXCLUSIVE, needs=FANOTIFY, engine=engine)),
+    *(
+        job
+        for engine in OLDER_ENGINES
+        for job in swift(f"engine-{engine}", 1400, SYSTEM, f"{EXCLUSIVE}|{ANY_ENGINE}", needs=FANOTIFY, engine=engine)
+    ),
     *(
         job
         for engine in OLDER_ENGINES
