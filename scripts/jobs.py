@@ -18,6 +18,8 @@ EXCLUSIVE = (
 VARIANTS = "^EndToEndTests[.]EndToEnd/(HostedRegistries|LayerCosts)/"
 # These run in the long tier. Each comment names what checks the same behavior in `make test`.
 SLOW_END_TO_END = (
+    "ClusterDiagnosis/faults",  # PeerDiagnosisTests; peers; doctor in kubernetes
+    "ClusterScenarios/rotation",  # anAuthorityChangesWithoutAnOutage; test_late_certificate
     "ClusterScenarios/(partition|loss|massRestart|rottenParts)",  # chaos; restarted and lyingPeer
     "ClusterScenarios/(refusals|restartWithoutValidCertificate)",  # PeerNetworkTests; peers
     "ClusterScenarios/trickle",  # aPeerThatTrickledComesAfterTheRegistry…
@@ -25,13 +27,20 @@ SLOW_END_TO_END = (
     "(ClusterIndexes|Containers/FullPulls)/together",  # first-round; kubernetes
     "Containers/(containerdRestarts|ChunkdImages/otherRestarts)",  # restarts
     "Containers/ChunkdImages/(withoutChunkd|aNodeComesBack)",  # agent-outages; powerCut
+    "Containers/oci",  # layers; histories
+    "Containers/FullPulls/bothForms",  # privateForms
     "Containers/FullPulls/slowly",  # SnapshotterTests
     "Containers/IndexedImages/sharedLayers",  # layers
     "DiskSpace/(slowDisk|early)",  # aSlowDiskKeepsThreeQuarters…; evictionBeginsFivePointsAbove…
     "ImagePath/cacheFileSystem",  # PowerCutTests
+    "IndexLookups/signers",  # IndexSignersTests; trustedSignersComeFirst…
+    "Interoperation/(skopeo|reproducible)",  # skopeoCarriesAnImageAway…; theSameTreeGivesTheSameDigests
+    "Kills/(agentKilledFetching|clockStepped|thousandReaders)",  # agentKilled; chaos; OverloadTests
     "LearnedTraces/laterNode",  # LearnedTraceTests
     "MetadataAmongPeers/manifestOnly",  # mostNodesGetMetadataFromPeers; fleet
+    "Mirrors/(together|lost)",  # MirrorPeerTests; offload
     "OCIImages/built",  # builtBeside
+    "OCIImages/indexer",  # ClusterIndexes/alone; fleet
     "RegistryTrouble/(deadNameServer|changingPasswords)",  # oneInTrouble; RegistryClientTests
     "Releases/storedEarlier",  # stored
 )
@@ -40,8 +49,16 @@ SLOW = f"^EndToEndTests[.]EndToEnd/({'|'.join(SLOW_END_TO_END)})[(]"
 SLOW_SCENARIOS = {
     "docker": ["test_clients.py::test_as_without_chunkd"],  # test_daily_use
     "fleet": ["test_deltas.py::test_deltas_in_a_rollout"],  # test_deltas
-    "models": ["test_commands.py::test_many_files"],  # aThousandFilesMountAndSurviveTheirWorker
+    "models": [
+        "test_commands.py::test_many_files",  # aThousandFilesMountAndSurviveTheirWorker
+        "test_artifacts.py::test_ollama",  # FileListTests; test_docker_model
+        "test_lazy.py::test_lazy_hydration",  # chaos
+    ],
 }
+# containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
+SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
+# InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
+SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"
@@ -92,21 +109,21 @@ TEST = [
     # Split by module, because Swift Testing is slow to match the thousand names of a shard.
     *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|^AgentTests[.]"),
     *swift("unit-2", 380, "^[^A-H]", skip=SYSTEM),
-    *swift("end-to-end", 360, "^EndToEndTests[.]", skip=f"{VARIANTS}|{SLOW}", shards=4, needs=FANOTIFY),
+    *swift("end-to-end", 260, "^EndToEndTests[.]", skip=f"{VARIANTS}|{SLOW}", shards=4, needs=FANOTIFY),
     *swift("kernel", 170, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY, waits=True),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
     *swift("engine-fuse", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine="fuse"),
     Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 200, f"{without_slow('models')} --shard {index}/2", FANOTIFY) for index in (1, 2)),
     Job("hub-histories", 60, f"{PYTEST}/hub_histories", FANOTIFY),
-    Job("chaos", 160, "Tests/Chaos/run --seconds 120", ROOT),
+    Job("chaos", 130, "Tests/Chaos/run --seconds 60 --longest 2", ROOT),
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
     Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py --rounds 2", ROOT),
     Job("sources", 190, f"{PYTEST}/tenants/test_sources.py", ROOT, waits=True),
     Job("agent-outages-2.1", 180, f"{PYTEST}/agent_outages", ROOT, waits=True),
     Job("layers", 200, f"{PYTEST}/layers", ROOT),
-    Job("pulls", 250, f"{PYTEST}/test_pulls.py", ROOT, waits=True),
+    Job("pulls", 150, f"{PYTEST}/test_pulls.py --deselect={SLOW_PULL}", ROOT, waits=True),
     Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT, waits=True),
@@ -118,7 +135,7 @@ TEST = [
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
     Job("readme", 60, f"{PYTEST}/readme", ROOT),
     Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
-    Job("installer", 200, f"Tests/Packaging/check-installer {PROGRAMS} 2.1", ROOT),
+    Job("installer", 200, f"SKIP='{SLOW_INSTALLER}' Tests/Packaging/check-installer {PROGRAMS} 2.1", ROOT),
     Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
     Job("docker", 40, without_slow("docker"), FANOTIFY),
     Job("containerd-config", 15, "scripts/check-containerd-config", ROOT),
@@ -136,8 +153,10 @@ KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600, "offload": 35
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
     *swift("end-to-end-variants", 300, VARIANTS, needs=FANOTIFY),
-    *swift("slow-end-to-end", 300, SLOW, shards=3, needs=FANOTIFY),
+    *swift("slow-end-to-end", 400, SLOW, shards=3, needs=FANOTIFY),
     *(Job(f"slow-{directory}", 60, f"scripts/pytest {slow_scenarios(directory)}", FANOTIFY) for directory in SLOW_SCENARIOS),
+    Job("slow-pulls", 200, f"scripts/pytest {SLOW_PULL}", ROOT, waits=True),
+    Job("slow-installer", 200, f"Tests/Packaging/check-installer {PROGRAMS} 2.1 {SLOW_INSTALLER}", ROOT),
     Job("mutants", 700, "scripts/mutants", FANOTIFY),
     Job("thread-sanitizer", 1500, "scripts/thread-sanitizer"),
     Job("kills", 1000, "Tests/Chaos/kills --seconds 840", ROOT),

@@ -23,8 +23,8 @@ jobs:
           - {name: long, target: test-long}
           - {name: containerd-2.3, target: test, containerd: 2.3.7, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
           - {name: containerd-2.4, target: test, containerd: 2.4.2, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
-          - {name: containerd-2.3-slow, target: test-long, containerd: 2.3.7, jobs: slow-end-to-end-*}
-          - {name: containerd-2.4-slow, target: test-long, containerd: 2.4.2, jobs: slow-end-to-end-*}
+          - {name: containerd-2.3-slow, target: test-long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree}
+          - {name: containerd-2.4-slow, target: test-long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree}
     name: ${{ matrix.name }}
     # The runner needs a kernel on which chunkgate chooses fanotify: see CONTRIBUTING.md.
     runs-on: ${{ vars.TEST_RUNNER || 'ubuntu-latest' }}
