@@ -152,7 +152,9 @@ stop() {
 # runs PID: whether the process is there and has not ended; whose child it is may be slow to notice.
 runs() {
     local state
-    state=$(sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -c1)
+    read -r state 2>/dev/null <"/proc/$1/stat" || return 1
+    state=${state##*) }
+    state=${state:0:1}
     # The first thread may have ended before the others, which still have files open.
     [[ -n $state ]] && [[ $state != Z || $(ls "/proc/$1/task" 2>/dev/null | wc -l) -gt 1 ]]
 }
@@ -181,9 +183,9 @@ make_registry() {
     mkdir -p "$CLUSTER/registry"
     if [ -n "${1:-}" ]; then
         mkdir "$tls"
-        openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj "/CN=registry CA" \
+        openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj "/CN=registry CA" \
             -keyout "$tls/ca.key" -out "$tls/ca.crt" 2>/dev/null
-        openssl req -newkey rsa:2048 -nodes -subj "/CN=$NETWORK.2" \
+        openssl req -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj "/CN=$NETWORK.2" \
             -keyout "$tls/server.key" -out "$tls/server.csr" 2>/dev/null
         openssl x509 -req -in "$tls/server.csr" -CA "$tls/ca.crt" -CAkey "$tls/ca.key" -CAcreateserial -days 2 \
             -extfile <(echo "subjectAltName=IP:$NETWORK.2") -out "$tls/server.crt" 2>/dev/null

@@ -59,13 +59,17 @@ def run(*command, **options):
     return done.stdout.decode()
 
 
+# After a check, `until` rests for this multiple of its duration. Benchmarks time their waits, so they leave it at 0.
+REST = 0
+
+
 def until(seconds, what, condition):
     """Waits for a condition, with a bound."""
     end = time.monotonic() + seconds
-    while time.monotonic() < end:
+    while (began := time.monotonic()) < end:
         if condition():
             return
-        time.sleep(0.02)
+        time.sleep(min(max(0.02, REST * (time.monotonic() - began)), 0.2))
     raise Failed(f"{what}: not within {seconds} seconds")
 
 

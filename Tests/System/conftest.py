@@ -40,6 +40,8 @@ def pytest_configure():
     # pytest tears down its fixtures after a KeyboardInterrupt.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     os.umask(0o022)
+    # Many conditions start a program.
+    rig.REST = 3
 
 
 def pytest_report_header():

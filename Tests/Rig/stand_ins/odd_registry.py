@@ -15,7 +15,8 @@ from urllib.parse import ParseResult, parse_qs, urlparse
 
 port = int(sys.argv[1])
 SIZE = 1000000
-BODY = bytes((i * 7 + (i >> 8)) & 255 for i in range(SIZE))
+# The pattern repeats after 64 KiB.
+BODY = (bytes((i * 7 + (i >> 8)) & 255 for i in range(1 << 16)) * 16)[:SIZE]
 lock = threading.Lock()
 seen = {}
 state = {"token": 1, "sign": 1, "realm": 1, "cdn": 1}
