@@ -14,6 +14,8 @@ EXCLUSIVE = (
     "^KernelTests[.](ClockTests|DeadlineTests|GateOutageTests/aReaderOutlasts|PageCacheTests|QueueTests|OverloadTests/aCrowd"
     "|TreeTests/aTreeOfVeryMany)"
 )
+# These run a cluster in one process, and count on its peers. A peer that gets no CPU for 3 s is rightly given up.
+LIVE_PEERS = "^AgentTests[.](FilePullTests/coldNodes|(PullTests|MirrorPeerTests)/together|LateAnnouncementTests/(filesThat|aNodeThat))"
 # These repeat one procedure for each hosted registry, or for each form of a layer.
 VARIANTS = "^EndToEndTests[.]EndToEnd/(HostedRegistries|LayerCosts)/"
 # These run in the long tier. Each comment names what checks the same behavior in `make test`.
@@ -105,7 +107,8 @@ CHECK = [
 
 TEST = [
     Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
-    *swift("unit-agent", 500, "^AgentTests[.]", waits=True),
+    *swift("unit-agent", 500, "^AgentTests[.]", skip=LIVE_PEERS, waits=True),
+    *swift("unit-exclusive", 20, LIVE_PEERS, alone=True),
     # Split by module, because Swift Testing is slow to match the thousand names of a shard.
     *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|^AgentTests[.]"),
     *swift("unit-2", 380, "^[^A-H]", skip=SYSTEM),
