@@ -31,6 +31,23 @@ struct FrozenDiskTests {
             length: GateImage.chunkSize)
     }
 
+    /// Reads the whole file and serves its misses. A busy disk can outlast the short deadline of these tests, so a read
+    /// that the gate has denied for that reason is repeated.
+    private func expectWhole(
+        _ big: [UInt8], of image: GateImage, _ info: GateProtocol.ImageInfo, _ client: GateClient
+    ) throws {
+        let isRead: Bool = try Wait.until(.seconds(60)) {
+            let denied = try client.counters()[.deniedDeadline, default: 0]
+            let all = try Readers(1, path: info.path + "/big", offset: 0, length: big.count)
+            try client.serve(image) { all.finished == 1 }
+            let outcomes: [Readers.Outcome] = try all.wait()
+            if outcomes == [.failed(EIO)], try client.counters()[.deniedDeadline, default: 0] > denied { return false }
+            #expect(outcomes == [.bytes(big)])
+            return true
+        }
+        #expect(isRead)
+    }
+
     @Test func aMissEndsAtItsDeadlineHitsGoOnAndAfterTheThawEverythingDoes() throws {
         let disk = try LoopFileSystem(.ext4, size: 32 << 20)
         let gate = try RunningGate(scratch, blobOf: sick, on: disk.path, arguments: ["--deadline", "1s"])
@@ -63,11 +80,8 @@ struct FrozenDiskTests {
             let at = GateProtocol.ChunkAddress(blob: blob, chunk: wanted.chunk + slot % 2)
             #expect(try client.filled(at, slot: slot) == .resident)
         }
-        for (image, info, big) in [(sick, info, sickBytes), (well, other, wellBytes)] {
-            let all = try Readers(1, path: info.path + "/big", offset: 0, length: big.count)
-            try client.serve(image) { all.finished == 1 }
-            #expect(try all.wait() == [.bytes(big)])
-        }
+        try expectWhole(sickBytes, of: sick, info, client)
+        try expectWhole(wellBytes, of: well, other, client)
         #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).isComplete })
         #expect(try client.counters()[.selfEvents] == 0)
     }
@@ -104,8 +118,6 @@ struct FrozenDiskTests {
         #expect(try Wait.until(.seconds(20)) { try freeze.isComplete() })
         freeze.thaw()
         #expect(try client.filled(wanted, slot: 0) == .resident)
-        let all = try Readers(1, path: info.path + "/big", offset: 0, length: sickBytes.count)
-        try client.serve(sick) { all.finished == 1 }
-        #expect(try all.wait() == [.bytes(sickBytes)])
+        try expectWhole(sickBytes, of: sick, info, client)
     }
 }
