@@ -11,6 +11,16 @@ final class FakeGate: Sendable {
         case bytes([UInt8])
         case failed(errno: UInt32)
         case late
+
+        /// Unoptimized code compares arrays byte by byte.
+        static func == (one: Self, other: Self) -> Bool {
+            switch (one, other) {
+            case (.bytes(let a), .bytes(let b)): a.count == b.count && memcmp(a, b, a.count) == 0
+            case (.failed(let a), .failed(let b)): a == b
+            case (.late, .late): true
+            default: false
+            }
+        }
     }
 
     private struct Blob {

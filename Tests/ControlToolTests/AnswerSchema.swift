@@ -59,7 +59,10 @@ enum JSONValue: Decodable, Equatable {
 struct AnswerSchema {
     let definitions: [String: JSONValue]
 
-    static func read() throws -> AnswerSchema {
+    static func read() throws -> AnswerSchema { try parsed.get() }
+
+    /// Parsing throws thousands of errors, and Swift Testing takes a backtrace of each.
+    private static let parsed = Result { () throws -> AnswerSchema in
         let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
             .deletingLastPathComponent()
         let document = try JSONValue(

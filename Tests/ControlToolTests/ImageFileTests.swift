@@ -129,7 +129,7 @@ struct ImageFileTests {
         let read = try source.cat(image, "file")
         #expect(read.status == 1 && read.errors.contains("hashes to"), "\(read.errors)")
         let (written, right) = (try Self.bytes(read.file), try Self.bytes(source.tree + "/file"))
-        #expect(written.count <= 15 << 20 && written.elementsEqual(right.prefix(written.count)))
+        #expect(written.count <= 15 << 20 && memcmp(written, right, written.count) == 0)
         let target = source.scratch.appending("extracted")
         #expect(try source.control("image", "extract", image, target).status == 1)
         #expect(try Directory.names(target) == [], "a file that is not complete was left")

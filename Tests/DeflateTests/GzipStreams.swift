@@ -1,6 +1,13 @@
 import CZlib
 import Deflate
+import Glibc
 import TestSupport
+
+/// Whether `output` is all that follows the point in `bytes`. Unoptimized code compares arrays byte by byte.
+func isRest(_ output: [UInt8], of bytes: [UInt8], after point: InflatePoint) -> Bool {
+    let rest = Array(bytes[Int(point.output)...])
+    return output.count == rest.count && memcmp(output, rest, rest.count) == 0
+}
 
 /// Kinds of gzip streams that programs write.
 enum GzipKind: CaseIterable {

@@ -19,7 +19,7 @@ struct InflatePointTests {
                 let reading = Reading(stream, from: point, cut: cut, pointsEvery: Self.spacing)
                 let place = "\(kind), point \(number), \(cut), bytes of seed \(seed)"
                 #expect(reading.error == nil && reading.isAtEnd, "\(place)")
-                #expect(reading.output[...] == bytes[Int(point.output)...], "\(place)")
+                #expect(isRest(reading.output, of: bytes, after: point), "\(place)")
                 // The start of the stream is a point for every reader that begins there.
                 #expect(reading.points == Array(whole.points[(number == 0 ? 0 : number + 1)...]), "\(place)")
             }
@@ -35,7 +35,7 @@ struct InflatePointTests {
         for point in Reading(stream, pointsEvery: 20_000).points {
             let thin = point.thinned(Array(stream[Int(point.firstByte)...].prefix(InflatePoint.following)))
             let reading = Reading(stream, from: thin)
-            #expect(reading.error == nil && reading.output[...] == bytes[Int(point.output)...], "\(kind), seed \(seed)")
+            #expect(reading.error == nil && isRest(reading.output, of: bytes, after: point), "\(kind), seed \(seed)")
             before += point.window.count { $0 != 0 }
             after += thin.window.count { $0 != 0 }
         }
@@ -81,7 +81,7 @@ struct InflatePointTests {
             let moved = point.advanced(to: offset, stream.dropFirst(Int(point.firstByte)))
             #expect(moved.output <= offset && offset - moved.output < 2 * 258, "\(kind), seed \(seed)")
             let reading = Reading(stream, from: moved)
-            #expect(reading.error == nil && reading.output[...] == bytes[Int(moved.output)...], "\(kind), seed \(seed)")
+            #expect(reading.error == nil && isRest(reading.output, of: bytes, after: moved), "\(kind), seed \(seed)")
         }
     }
 

@@ -27,7 +27,7 @@ struct SpanReaderTests {
         for (number, point) in points.enumerated() {
             let thin = point.thinned(Array(stream[Int(point.firstByte)...].prefix(InflatePoint.following)))
             for cut in [Cut.whole, .random(seed: seed &+ UInt64(number))] + (number % 16 == 1 ? [.every(1)] : []) {
-                let isRight = try read(stream, from: thin, cut: cut)[...] == bytes[Int(point.output)...]
+                let isRight = try isRest(read(stream, from: thin, cut: cut), of: bytes, after: point)
                 #expect(isRight, "\(kind), point \(number), \(cut), bytes of seed \(seed)")
             }
         }
@@ -45,7 +45,7 @@ struct SpanReaderTests {
         try stream.withUnsafeBytes { try reader.feed($0) { output += $0 } }
         let points: [InflatePoint] = reader.takePoints()
         #expect(output == bytes && points.count == 4)
-        for point in points { #expect(try read(stream, from: point)[...] == bytes[Int(point.output)...]) }
+        for point in points { #expect(try isRest(read(stream, from: point), of: bytes, after: point)) }
     }
 
     /// An index says where chunks are complete for zlib.

@@ -35,6 +35,7 @@ enum Imports {
     static func imports(of text: String) -> [(module: String, line: Int)] {
         var found: [(module: String, line: Int)] = []
         for (number, line) in text.split(separator: "\n", omittingEmptySubsequences: false).enumerated() {
+            guard Tidiness.mentions(["import"], in: String(line)) else { continue }
             var words = line.split(whereSeparator: { $0 == " " || $0 == "\t" }).map(String.init)
             while let first = words.first,
                 first.hasPrefix("@") || ["package", "public", "internal", "private", "fileprivate"].contains(first)

@@ -1,5 +1,10 @@
+import Glibc
+
 /// Rules about text that a formatter does not know.
 enum Tidiness {
+    /// A quick look that spares most texts the slow one, character by character.
+    static func mentions(_ words: [String], in text: String) -> Bool { words.contains { strstr(text, $0) != nil } }
+
     /// The line's code: what stands before `//`, with string literals emptied. Good enough for lines that a person
     /// wrote; multi-line strings are taken as code.
     static func withoutCommentOrStrings(_ line: some StringProtocol) -> String {
@@ -21,20 +26,23 @@ enum Tidiness {
     }
 
     static func findings(in text: String, file: String) -> [Finding] {
-        let lines = text.split(separator: "\n", omittingEmptySubsequences: false)
-        var found: [Finding] = []
         // Spelt in halves, so that this file does not find itself.
         let leftOver = ["TO" + "DO", "FIX" + "ME", "XX" + "X", "HA" + "CK"]
+        let escapes = ["@unchecked" + " Sendable", "nonisolated" + "(unsafe)"]
+        let forcedTry = "try" + "!"
+        guard mentions(leftOver + escapes + [forcedTry], in: text) else { return [] }
+        let lines = text.split(separator: "\n", omittingEmptySubsequences: false)
+        var found: [Finding] = []
         for (index, line) in lines.enumerated() {
             let words = line.split { !($0.isLetter || $0.isNumber || $0 == "_") }.map(String.init)
             for word in leftOver where words.contains(word) {
                 found.append(Finding(file: file, line: index + 1, what: "left over: \(word)"))
             }
             let code = withoutCommentOrStrings(line)
-            if code.contains("try" + "!") {
+            if code.contains(forcedTry) {
                 found.append(Finding(file: file, line: index + 1, what: "try" + "! traps: handle the error"))
             }
-            for escape in ["@unchecked" + " Sendable", "nonisolated" + "(unsafe)"] where code.contains(escape) {
+            for escape in escapes where code.contains(escape) {
                 let around = lines[max(0, index - 4)...min(lines.count - 1, index + 1)]
                 if !around.contains(where: { isPlainComment($0) || givesReason($0) }) {
                     found.append(Finding(file: file, line: index + 1, what: "\(escape) without its reason beside it"))
@@ -58,6 +66,7 @@ enum Tidiness {
     /// Pauses in tests decide nothing: a test waits for the condition itself, with a bound. A server that is slow on
     /// purpose says so beside it.
     static func pauses(in text: String, file: String) -> [Finding] {
+        guard mentions(["sleep"], in: text) else { return [] }
         let lines = text.split(separator: "\n", omittingEmptySubsequences: false)
         var found: [Finding] = []
         for (index, line) in lines.enumerated() where isPause(withoutCommentOrStrings(line)) {

@@ -88,7 +88,7 @@ import Testing
         #expect(counts.dead == members.count { $0.state == .dead })
         #expect(counts.left == members.count { $0.state == .left })
         #expect(Set(members.map(\.record.name)).count == members.count)
-        for member in members { #expect(membership.member(member.record.name) == member) }
+        #expect(members.filter { membership.member($0.record.name) != $0 } == [])
         #expect(membership.member(membership.own.name)?.record == membership.own)
         // A shell that sleeps until the deadline does not spin.
         #expect(membership.nextDeadline > fixture.now)

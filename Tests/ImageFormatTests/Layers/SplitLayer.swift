@@ -1,4 +1,5 @@
 import ChunkCore
+import Glibc
 import ImageFormat
 import Testing
 
@@ -80,7 +81,9 @@ func expectIntact(
 ) throws -> SplitLayer {
     let layer = try SplitLayer(archive, sizes: sizes)
     let reading = try layer.read()
-    #expect(reading.archive == archive, "the archive comes back", sourceLocation: location)
+    // Unoptimized code compares and fills arrays byte by byte.
+    let isSame: Bool = reading.archive.count == archive.count && memcmp(reading.archive, archive, archive.count) == 0
+    #expect(isSame, "the archive comes back", sourceLocation: location)
     #expect(
         reading.entries.map { "\($0)" } == layer.entries.map { "\($0)" }, "the headers alone give the same entries",
         sourceLocation: location)
@@ -88,8 +91,12 @@ func expectIntact(
     #expect(device.count % Limits.blockSize == 0, sourceLocation: location)
     for section in reading.sections {
         let range = Int(section.device)..<Int(section.device + section.count)
-        device.replaceSubrange(range, with: repeatElement(0, count: range.count))
+        device.withUnsafeMutableBytes { bytes in
+            let data = UnsafeMutableRawBufferPointer(rebasing: bytes[range])
+            if let start = data.baseAddress { memset(start, 0, data.count) }
+        }
     }
-    #expect(device.allSatisfy { $0 == 0 }, "bytes without data are zero", sourceLocation: location)
+    let isZero: Bool = memcmp(device, [UInt8](repeating: 0, count: device.count), device.count) == 0
+    #expect(isZero, "bytes without data are zero", sourceLocation: location)
     return layer
 }
