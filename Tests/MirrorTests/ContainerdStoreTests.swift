@@ -17,12 +17,14 @@ import Testing
 
     init() throws { directory = try TemporaryDirectory(prefix: "chunkd-mirror") }
 
-    private func open(quota: UInt64 = 150_000) throws -> BlobCache {
-        try BlobCache(directory: directory.path + "/mirror", quota: quota, containerdBlobs: directory.path) { _ in }
+    private func open(quota: UInt64 = 150_000, grace: Duration = .zero) throws -> BlobCache {
+        try BlobCache(
+            directory: directory.path + "/mirror", quota: quota, containerdBlobs: directory.path, softQuotaGrace: grace
+        ) { _ in }
     }
 
     private func download(to cache: BlobCache) throws {
-        let draft = try size > cache.quota ? cache.beginUncached(size: size) : cache.begin(digest, size: size)
+        let draft = try cache.begin(digest, size: size)
         try draft.file.writeAll(bytes, at: 0)
         _ = try cache.commit(draft, digest, from: origin)
     }
@@ -39,7 +41,7 @@ import Testing
         try download(to: cache)
         try Directory.replaceFile(stored, bytes)
         switch cause {
-        case .settled: _ = cache.followContentStore(settlingTime: .zero)
+        case .settled: cache.followContentStore(settlingTime: .zero)
         case .quota: _ = try cache.begin(SHA256.hash([1]), size: size)
         case .fullDisk: #expect(cache.shrink(by: .max, unusedFor: .zero) == size)
         }
@@ -48,7 +50,7 @@ import Testing
         #expect(try isServed(by: cache))
         #expect(try isServed(by: open()), "after a restart")
         unlink(stored)
-        _ = cache.followContentStore()
+        cache.followContentStore()
         #expect(!cache.has(digest) && cache.repositories(of: digest).isEmpty)
     }
 
@@ -56,27 +58,48 @@ import Testing
         let cache = try open()
         try download(to: cache)
         try Directory.replaceFile(stored, bytes)
-        _ = cache.followContentStore()
+        cache.followContentStore()
         let nextLayer = try cache.beginUncached(size: size)
-        withExtendedLifetime(nextLayer) { _ = cache.followContentStore(settlingTime: .zero) }
+        withExtendedLifetime(nextLayer) { cache.followContentStore(settlingTime: .zero) }
         unlink(stored)
-        _ = cache.followContentStore(settlingTime: .zero)
+        cache.followContentStore(settlingTime: .zero)
         #expect(try isServed(by: cache))
     }
 
     @Test(arguments: [true, false]) func aLayerBeyondTheQuotaIsServedIfContainerdsCopyIsIntact(isIntact: Bool) throws {
         let cache = try open(quota: 0)
         try download(to: cache)
-        #expect(cache.followContentStore().isEmpty)
         try Directory.replaceFile(stored, isIntact ? bytes : bytes.map { ~$0 })
-        #expect(cache.followContentStore() == [digest])
+        cache.followContentStore(settlingTime: .zero)
         #expect(try isServed(by: cache) == isIntact)
         #expect(cache.has(digest) == isIntact && cache.bytes == 0 && Directory.exists(stored))
+    }
+
+    @Test func aDiscardedLayerBeyondTheQuotaStaysUntilNewerOnesFillIt() throws {
+        let cache = try open(quota: 50_000)
+        try download(to: cache)
+        cache.followContentStore(settlingTime: .zero)
+        _ = try cache.begin(SHA256.hash([1]), size: 49_999)
+        #expect(throws: BlobCache.NoRoom.disk) { try cache.begin(SHA256.hash([1]), size: 1 << 60) }
+        #expect(try isServed(by: cache))
+        #expect(try isServed(by: open(quota: 50_000)), "after a restart")
+        _ = try cache.begin(SHA256.hash([1]), size: 50_000)
+        #expect(!cache.has(digest))
+    }
+
+    @Test func aLayerThatPeersUseYieldsOnlyToAFullDisk() throws {
+        try download(to: open())
+        let cache = try open(quota: 50_000, grace: .seconds(3600))
+        cache.noteUse(of: digest)
+        _ = try cache.begin(SHA256.hash([1]), size: size)
+        #expect(try isServed(by: cache))
+        #expect(cache.shrink(by: 1, unusedFor: .seconds(3600)) == size)
     }
 
     @Test func aBlobOfUnknownOriginIsNotServed() throws {
         try Directory.replaceFile(stored, bytes)
         let cache = try open()
-        #expect(cache.followContentStore().isEmpty && cache.unverifiedFile(digest) == nil)
+        cache.followContentStore()
+        #expect(cache.unverifiedFile(digest) == nil)
     }
 }

@@ -85,6 +85,18 @@ def test_layer_beyond_the_quota_comes_from_containerd(fleet, registry):
 
 
 @pytest.mark.long
+def test_discarded_layer_beyond_the_quota_outlasts_its_spool(fleet, registry):
+    fleet.mirror_settings = {"quota": "64MiB"}
+    fleet.discards_layers = True
+    image = registry.push("app:1", [layer(70)])
+    first, second = mirrors(fleet, 2)
+    first.containerd.pull(image)
+    first.containerd.collect_garbage()
+    fleet.restart(first)
+    assert copies(registry, image, second) < 0.05
+
+
+@pytest.mark.long
 @pytest.mark.parametrize(("count", "mebibytes", "rate"), [(8, 60, MEBIBYTE / 2), (3, 11, 100_000)])
 def test_slow_layer(fleet, registry, count, mebibytes, rate):
     nodes = mirrors(fleet, count)

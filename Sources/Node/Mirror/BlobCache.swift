@@ -43,8 +43,6 @@ package final class BlobCache: Sendable {
         var drafts: Int = 0
         /// The time when a download last ended, or a blob was opened.
         var lastPull: Monotonic = .now
-        /// Verified blobs beyond the quota, which containerd is still receiving.
-        var expected: [Digest: (size: UInt64, origin: String, since: Monotonic)] = [:]
 
         /// Gives up a blob's own file. The blob stays if containerd has it.
         mutating func evict(_ digest: Digest, isDuplicate: Bool) {
@@ -59,13 +57,14 @@ package final class BlobCache: Sendable {
     /// Limit of the age of the time of use on disk. It is not written at each use, because that changes the file's
     /// stamp.
     private static let touchMilliseconds = 3_600_000
-    /// Time in which containerd must store a blob beyond the quota.
-    private static let expectedFor: Duration = .seconds(3600)
+    /// A soft quota spares the blobs that were used this recently, so that an image does not evict its own layers.
+    static let rolloutTime: Duration = .seconds(600)
     /// Number of bytes hashed at once.
     private static let pieceBytes = 1 << 20
 
     private let directory: String
     package let quota: UInt64
+    private let softQuotaGrace: Duration?
     private let budget: SpaceBudget
     let contentStore: ContainerdStore?
     private let state = Mutex(State())
@@ -73,12 +72,14 @@ package final class BlobCache: Sendable {
 
     /// Makes the directories, deletes half-written files, and takes in the blobs that are there. `evicted` is called
     /// for each blob that is removed, on the thread that removes it.
+    /// - Parameter softQuotaGrace: if set, the quota refuses no blob, and evicts none that was used so recently.
     package init(
         directory: String, quota: UInt64, budget: SpaceBudget? = nil, containerdBlobs: String? = nil,
-        evicted: @escaping @Sendable (Digest) -> Void
+        softQuotaGrace: Duration? = nil, evicted: @escaping @Sendable (Digest) -> Void
     ) throws(SystemError) {
         self.directory = directory
         self.quota = quota
+        self.softQuotaGrace = softQuotaGrace
         self.budget = budget ?? SpaceBudget(directory: directory)
         self.evicted = evicted
         contentStore = containerdBlobs.map { ContainerdStore(directory: $0) }
@@ -218,6 +219,16 @@ package final class BlobCache: Sendable {
         }
     }
 
+    /// Delays a blob's eviction. It does not block.
+    func noteUse(of digest: Digest) {
+        state.withLock { state in
+            state.uses += 1
+            let use: UInt64 = state.uses
+            state.entries[digest]?.use = use
+            state.entries[digest]?.used = .now
+        }
+    }
+
     private func openFile(_ digest: Digest) throws(SystemError) -> File {
         do throws(SystemError) { return try File(path: path(digest), flags: O_RDONLY | O_NOFOLLOW) } catch {
             guard error.errno == ENOENT, let contentStore, state.withLock({ $0.entries[digest]?.isOwn }) == false else {
@@ -301,17 +312,20 @@ package final class BlobCache: Sendable {
 
     /// Begins to write a blob. Evicts others to make room.
     package func begin(_ digest: Digest, size: UInt64) throws -> Draft {
-        guard size <= quota else { throw NoRoom.quota }
+        let isSoft: Bool = softQuotaGrace != nil
+        guard isSoft || size <= quota else { throw NoRoom.quota }
+        // A size that a manifest merely claims must not empty the cache.
+        let early: SpaceBudget.Reservation? = size > quota ? try reserve(size) : nil
         evict(toFit: size)
         let number = try state.withLock { state in
-            guard state.bytes + state.reserved + size <= quota else { throw NoRoom.quota }
+            guard isSoft || state.bytes + state.reserved + size <= quota else { throw NoRoom.quota }
             state.reserved += size
             state.drafts += 1
             state.temporaries += 1
             return state.temporaries
         }
         do {
-            let reservation: SpaceBudget.Reservation = try reserve(size)
+            let reservation: SpaceBudget.Reservation = try early ?? reserve(size)
             let path = "\(directory)/new/\(digest.hex).\(number)"
             let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW)
             return Draft(file: file, size: size, path: path, reservation) { [weak self] in
@@ -356,10 +370,7 @@ package final class BlobCache: Sendable {
 
     /// Takes in a draft. The caller must have hashed its bytes and found that they match the digest.
     package func commit(_ draft: Draft, _ digest: Digest, from origin: String? = nil) throws(SystemError) -> Lease {
-        guard let temporary = draft.path else {
-            if contentStore != nil, let origin { state.withLock { $0.expected[digest] = (draft.size, origin, .now) } }
-            return Lease(file: draft.file, size: draft.size) {}
-        }
+        guard let temporary = draft.path else { return Lease(file: draft.file, size: draft.size) {} }
         if let origin { try writeOrigin(origin, of: digest, size: draft.size) }
         try Directory.rename(temporary, to: path(digest))
         let stamp = try? FileStamp(draft.file)
@@ -377,8 +388,7 @@ package final class BlobCache: Sendable {
     // MARK: - containerd's copies
 
     /// Forgets the blobs that containerd has removed, and deletes its own copies of the layers that containerd keeps.
-    /// Returns the blobs beyond the quota that containerd has received since the last call.
-    func followContentStore(settlingTime: Duration = ContainerdStore.settlingTime) -> Set<Digest> {
+    func followContentStore(settlingTime: Duration = ContainerdStore.settlingTime) {
         let known: [Digest: Entry] = state.withLock { $0.entries.filter { !$1.isOwn || $1.size > Self.smallSize } }
         for (digest, seen) in known {
             let isDuplicate: Bool =
@@ -394,27 +404,6 @@ package final class BlobCache: Sendable {
             }
             if isEvicted { delete(digest) }
         }
-        return takeInExpected()
-    }
-
-    private func takeInExpected() -> Set<Digest> {
-        var added: Set<Digest> = []
-        for (digest, blob) in state.withLock({ $0.expected }) {
-            if contentStore?.size(of: digest) == blob.size {
-                tolerating("cannot record the origin of a mirrored blob") {
-                    try writeOrigin(blob.origin, of: digest, size: blob.size)
-                    state.withLock {
-                        $0.entries[digest] = $0.entries[digest] ?? Entry(size: blob.size, use: $0.uses, isOwn: false)
-                    }
-                    added.insert(digest)
-                    return ()
-                }
-            } else if Self.isRecent(blob.since, Self.expectedFor) {
-                continue
-            }
-            state.withLock { $0.expected[digest] = nil }
-        }
-        return added
     }
 
     /// The blobs that have a file both here and in containerd's store.
@@ -425,16 +414,28 @@ package final class BlobCache: Sendable {
 
     // MARK: - Removing
 
-    /// Evicts the least recently used blobs that are not being sent, until `size` more bytes fit.
+    /// Evicts the least recently used blobs that are not being sent, until `size` more bytes fit. A soft quota
+    /// keeps a blob's last copy until newer blobs fill the quota by themselves.
     private func evict(toFit size: UInt64) {
         evictSmall()
         guard state.withLock({ $0.bytes + $0.reserved + size > quota }) else { return }
         let duplicates: Set<Digest> = duplicates()
         while true {
             let victim = state.withLock { state -> Digest? in
-                guard state.bytes + state.reserved + size > quota else { return nil }
-                let victim = state.entries.filter { $0.value.isEvictable }.min { $0.value.use < $1.value.use }?.key
-                if let victim { state.evict(victim, isDuplicate: duplicates.contains(victim)) }
+                let total: UInt64 = state.bytes + state.reserved + size
+                // A layer's key needs its image's config.
+                let candidates = state.entries.filter {
+                    $1.isEvictable && (softQuotaGrace == nil || $1.size > Self.smallSize)
+                }
+                guard total > quota, let (victim, entry) = candidates.min(by: { $0.value.use < $1.value.use }) else {
+                    return nil
+                }
+                let isDuplicate: Bool = duplicates.contains(victim)
+                if let softQuotaGrace {
+                    let isDispensable: Bool = isDuplicate || total - entry.size >= quota
+                    guard isDispensable, !Self.isRecent(entry.used, softQuotaGrace) else { return nil }
+                }
+                state.evict(victim, isDuplicate: isDuplicate)
                 return victim
             }
             guard let victim else { return }
@@ -457,15 +458,16 @@ package final class BlobCache: Sendable {
         for victim in victims { delete(victim) }
     }
 
-    /// Evicts the least recently used blobs that have been unused for `age`, until `bytes` are freed. Returns the bytes
-    /// freed.
+    /// Evicts the least recently used blobs that have been unused for `age`, until `bytes` are freed. Beyond the quota,
+    /// any age will do. Returns the bytes freed.
     package func shrink(by bytes: UInt64, unusedFor age: Duration) -> UInt64 {
         var freed: UInt64 = 0
         let duplicates: Set<Digest> = duplicates()
         let victims: [Digest] = state.withLock { state in
             var victims: [Digest] = []
-            let unused = state.entries.filter { $0.value.isEvictable && !Self.isRecent($0.value.used, age) }
+            let unused = state.entries.filter { $0.value.isEvictable }
             for (digest, entry) in unused.sorted(by: { $0.value.use < $1.value.use }) where freed < bytes {
+                if state.bytes <= quota, Self.isRecent(entry.used, age) { continue }
                 state.evict(digest, isDuplicate: duplicates.contains(digest))
                 freed += entry.size
                 victims.append(digest)

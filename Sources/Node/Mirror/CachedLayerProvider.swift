@@ -44,6 +44,7 @@ struct CachedLayerProvider: PartProvider {
             let dependencies = service?.ifRunning?.dependencies,
             let file = await dependencies.disk.run({ cache.unverifiedFile(piece.layer) })
         else { return .absent }
+        cache.noteUse(of: piece.layer)
         return .here(file, from: piece.range.lowerBound) { isSent in
             if isSent { dependencies.mirrorMetrics.sentToPeers.increment(by: UInt64(piece.range.count)) }
         }

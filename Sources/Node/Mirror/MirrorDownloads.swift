@@ -177,7 +177,7 @@ extension MirrorService {
         let sharing: BlobDownloader.Sharing? = await sharing(of: blob, in: image, access)
         let draft: BlobCache.Draft = try await disk.run {
             do { return try cache.begin(blob.digest, size: blob.size) } catch BlobCache.NoRoom.quota {
-                guard sharing != nil || cache.contentStore != nil else { throw BlobCache.NoRoom.quota }
+                guard sharing != nil else { throw BlobCache.NoRoom.quota }
                 return try cache.beginUncached(size: blob.size)
             }
         }

@@ -48,7 +48,8 @@ package final class MirrorEndpoint: Sendable {
             configuration: Self.impatient(configuration), budget: budget, observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
         let cache = try BlobCache(
-            directory: directory, quota: settings.quotaBytes, budget: budget, containerdBlobs: containerdBlobs
+            directory: directory, quota: settings.quotaBytes, budget: budget, containerdBlobs: containerdBlobs,
+            softQuotaGrace: settings.isOnly ? BlobCache.rolloutTime : nil
         ) { _ in
             mirrorMetrics.evicted.increment()
         }
@@ -91,8 +92,11 @@ package final class MirrorEndpoint: Sendable {
     }
 
     private func followContentStore() {
-        let task = Task { [service] in
-            while (try? await Task.sleep(for: Self.contentStoreInterval)) != nil { await service.followContentStore() }
+        let task = Task { [dependencies] in
+            while (try? await Task.sleep(for: Self.contentStoreInterval)) != nil {
+                await dependencies.disk.run { dependencies.cache.followContentStore() }
+                dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
+            }
         }
         following.withLock { $0 = task }
     }

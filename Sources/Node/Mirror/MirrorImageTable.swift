@@ -123,11 +123,6 @@ struct MirrorImageTable {
         return found
     }
 
-    /// The names of the shared images that list one of these blobs.
-    func ids(withAnyOf blobs: Set<Digest>) -> [WireID] {
-        images.values.compactMap { $0.blobs.contains { blobs.contains($0.digest) } ? $0.id : nil }
-    }
-
     /// The image that peers know by this name.
     func image(named id: WireID) -> Image? { images.values.first { $0.id == id } }
 }

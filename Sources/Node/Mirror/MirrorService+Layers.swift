@@ -89,15 +89,6 @@ extension MirrorService: LocalBlobs {
         }
     }
 
-    /// Updates the cache from containerd's content store, and announces the layers that have appeared there.
-    func followContentStore() async {
-        let cache: BlobCache = dependencies.cache
-        let added: Set<Digest> = await dependencies.disk.run { cache.followContentStore() }
-        dependencies.mirrorMetrics.cacheBytes.set(cache.bytes)
-        guard !added.isEmpty else { return }
-        for id in imageTable.withLock({ $0.ids(withAnyOf: added) }) { await shareLayers(of: id) }
-    }
-
     func share(_ unit: LayerExchange.Unit) {
         if let provider = CachedLayerProvider(unit, of: self) { dependencies.cluster?.partTable.add(provider) }
     }
