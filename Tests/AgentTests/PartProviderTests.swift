@@ -19,7 +19,7 @@ import Testing
 @testable import Mirror
 
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {
-    enum Kind: CaseIterable { case mirror, cachedLayer, layerSpool, keptLayer, fileDownload, storedFile }
+    enum Kind: CaseIterable { case mirror, cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile }
 
     /// A real provider that has all parts of private content.
     private struct Fixture {
@@ -171,8 +171,8 @@ import Testing
             for number in pieces.indices { _ = try await download.bytes(of: number) }
             download.confirm()
             return Fixture(expected: pieces) { node.cluster.partTable.remove(pull.parts.id, of: pull) }
-        case .keptLayer:
-            let kept: ContainerdBlobs = try keep(bytes, on: node)
+        case .keptLayer, .keptInIndex:
+            let kept: ContainerdBlobs = try keep(bytes, on: node, inIndex: kind == .keptInIndex)
             // An unreadable list is not an empty one.
             unlink(node.directory + "/list")
             try #require(mknod(node.directory + "/list", S_IFSOCK | 0o600, 0) == 0)
@@ -209,7 +209,7 @@ import Testing
     }
 
     /// Writes an image with this layer as containerd would, and shares it.
-    private func keep(_ layer: [UInt8], on node: PullRig) throws -> ContainerdBlobs {
+    private func keep(_ layer: [UInt8], on node: PullRig, inIndex: Bool) throws -> ContainerdBlobs {
         func store(_ bytes: [UInt8], as type: String) throws -> Descriptor {
             let digest = SHA256.hash(bytes)
             try Directory.replaceFile("\(node.directory)/\(digest.hex)", bytes)
@@ -218,7 +218,10 @@ import Testing
         let blob: Descriptor = try store(layer, as: MediaTypes.ociLayerTar)
         let config = #"{"os":"linux","architecture":"amd64","rootfs":{"type":"layers","diff_ids":["\#(blob.digest)"]}}"#
         let manifest = Manifest(config: try store(Array(config.utf8), as: MediaTypes.ociConfig), layers: [blob])
-        let digest: Digest = try store(try OCIJSON.encode(manifest), as: MediaTypes.ociManifest).digest
+        let own: Descriptor = try store(try OCIJSON.encode(manifest), as: MediaTypes.ociManifest)
+        let absent = Descriptor(mediaType: MediaTypes.ociManifest, digest: SHA256.hash([1]), size: 1)
+        let index = try store(try OCIJSON.encode(ImageIndex(manifests: [absent, own])), as: MediaTypes.ociIndex)
+        let digest: Digest = inIndex ? index.digest : own.digest
         try Directory.replaceFile(node.directory + "/list", Array("registry.example/app \(digest)\n".utf8))
         let kept = ContainerdBlobs(
             list: node.directory + "/list", directory: node.directory, cluster: node.cluster, policy: SharingPolicy(),

@@ -60,6 +60,8 @@ def main() -> None:
 
     objects = render(None, CHART, HOOKS, "--set=mirrorOnly=true")
     expect(agents(objects, node({})) == ["mirror"], "mirrorOnly is ignored")
+    lists = {variables(objects["DaemonSet", "chunkd"], name)["CONTAINERD_IMAGES"] for name in ("agent", "labels")}
+    expect(lists == {"/run/labels/images"}, "the agent does not learn of the node's images")
     expect("chunkd-retain" in variables(objects["Job", "chunkd-pulled"], "hook")["AGENTS"], "former holders do not leave")
     expect(agents(render(None, CHART, "--set=retain.size=1GiB"), node({})) == ["1GiB"], "retain.size alone is ignored")
     for wrong, message in {

@@ -80,6 +80,16 @@ import Testing
         #expect(await eventually { pod.text(of: "/run/labels/labels") == nil })
     }
 
+    @Test func aMirrorLearnsOfTheImagesFromBeforeItsPod() async throws {
+        let images = #"[{"names":["r.example/a@sha256:1","r.example/a:1"]},{"names":null}]"#
+        cluster.set("\(Node.path)/a", #"{"metadata":{"name":"a"},"status":{"images":\#(images)}}"#)
+        let pod = pod(["NODE": "a", "CONTAINERD_IMAGES": "/run/labels/images"])
+        let reader = try LabelReader(pod, say: output.say)
+        let task = Task { try await reader.follow() }
+        defer { task.cancel() }
+        #expect(await eventually { pod.text(of: "/run/labels/images") == "r.example/a sha256:1" })
+    }
+
     @Test func aNodeWithoutAZoneAsksRarely() {
         let pauses = [0, 80, 86_400].map {
             LabelReader.pause(age: .seconds($0), hasFailed: false, lacksZone: true, selectsNodes: false)

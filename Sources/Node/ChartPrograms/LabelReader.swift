@@ -1,9 +1,12 @@
 import Glibc
 import HTTPTransfer
 import Kubernetes
+import LinuxSystem
 
 /// `node-labels`: copies the zone and the labels of NODE to files for the agent, which has no API token. LABEL names
 /// the zone's label. It asks the API server only while the zone is unknown, or the preheat list selects nodes.
+///
+/// On a mirror-only node, it also lists the images from before this pod in the file CONTAINERD_IMAGES.
 struct LabelReader: Sendable {
     private static let listFile: String = "/etc/chunkd/preheat/images.yaml"
     private static let labelsFile: String = "/run/labels/labels"
@@ -28,6 +31,8 @@ struct LabelReader: Sendable {
 
     /// Runs until the task is cancelled.
     func follow() async throws {
+        let listing = Task { try await listImages() }
+        defer { listing.cancel() }
         let start = ContinuousClock.now
         var (due, list, lacksZone) = (start, "", pod["LABEL"] != nil)
         var problem: String?
@@ -57,6 +62,24 @@ struct LabelReader: Sendable {
         }
     }
 
+    /// Twice, since the kubelet reports a pull up to 40 s late. The mirror sees later pulls itself.
+    private func listImages() async throws {
+        guard let path = pod["CONTAINERD_IMAGES"] else { return }
+        var backoff = Backoff(first: .seconds(1), limit: .seconds(600))
+        var remaining: Int = 2
+        while remaining > 0 {
+            var pause: Duration = .seconds(60)
+            do {
+                try pod.write(try await client.fetch(Node.Images.self, nodeRequest).list, to: path)
+                remaining -= 1
+            } catch {
+                say("cannot list the images of \(node); retrying: \(error)")
+                pause = backoff.next()
+            }
+            try await Task.sleep(for: pause)
+        }
+    }
+
     /// `node-zone`, the init container of earlier charts. It never fails, since readers may be waiting for the agent.
     func readZoneOnce() async {
         for attempt in 1...4 {
@@ -68,9 +91,13 @@ struct LabelReader: Sendable {
         }
     }
 
+    /// resourceVersion=0 spares etcd.
+    private var nodeRequest: KubernetesClient.Request {
+        KubernetesClient.Request(.get, "\(Node.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")
+    }
+
     private func labels() async throws(KubernetesError) -> [String: String] {
-        // resourceVersion=0 spares etcd.
-        var request = KubernetesClient.Request(.get, "\(Node.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")
+        var request: KubernetesClient.Request = nodeRequest
         request.accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
         return try await client.fetch(Node.self, request).metadata.labels ?? [:]
     }

@@ -35,6 +35,21 @@ struct Node: Decodable, Sendable {
     struct Spec: Decodable, Sendable { let taints: [Taint]? }
     struct Status: Decodable, Sendable { let conditions: [Condition]? }
 
+    /// Apart from `Node`, since this list is most of its size.
+    struct Images: Decodable, Sendable {
+        struct Image: Decodable, Sendable { let names: [String]? }
+        struct Status: Decodable, Sendable { let images: [Image]? }
+
+        let status: Status?
+
+        /// A line `REPOSITORY DIGEST` for each name that has a digest.
+        var list: String {
+            let names: [String] = (status?.images ?? []).flatMap { $0.names ?? [] }
+            return names.map { $0.split(separator: "@") }.filter { $0.count == 2 }.map { "\($0[0]) \($0[1])\n" }
+                .joined()
+        }
+    }
+
     static let path: String = "/api/v1/nodes"
 
     let metadata: Metadata

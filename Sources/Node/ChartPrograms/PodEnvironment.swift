@@ -88,14 +88,14 @@ package struct PodEnvironment: Sendable {
         return text(of: Self.sharedDirectory + "/addresses")?.split(separator: "\n") ?? []
     }
 
-    /// The installer's list of the images that containerd pulled itself, and the directory with their blobs.
+    /// The list of the images that containerd pulled itself, and the directory with their blobs.
     package var containerdContent: (list: String, blobs: String)? {
         guard let list = self["CONTAINERD_IMAGES"], let blobs = self["CONTAINERD_BLOBS"] else { return nil }
         return (list, blobs)
     }
 
-    /// The directory of containerd's blobs on a node without the installer's list, where the mirror serves them.
-    package var containerdBlobs: String? { containerdContent == nil ? self["CONTAINERD_BLOBS"] : nil }
+    /// The directory of containerd's blobs on a mirror-only node, where the mirror serves them.
+    package var containerdBlobs: String? { mirrorSocket != nil ? self["CONTAINERD_BLOBS"] : nil }
 
     /// `ip:port` of the controller's Service.
     package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }

@@ -132,6 +132,9 @@ spec:
             {{- if and $is.snapshots $is.peers }}
             - {name: CONTAINERD_IMAGES, value: /etc/chunkd/node/images}
             {{- end }}
+            {{- if and $isMirror $hasBlobs }}
+            - {name: CONTAINERD_IMAGES, value: /run/labels/images}
+            {{- end }}
             {{- if $hasBlobs }}
             - {name: CONTAINERD_BLOBS, value: /run/containerd-blobs}
             {{- end }}
@@ -210,6 +213,9 @@ spec:
           {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            {{- if and $isMirror $hasBlobs }}
+            - {name: CONTAINERD_IMAGES, value: /run/labels/images}
+            {{- end }}
             {{- if $fromNode }}
             - {name: LABEL, value: {{ .Values.zone.label | quote }}}
             {{- end }}

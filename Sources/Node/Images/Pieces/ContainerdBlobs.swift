@@ -33,7 +33,7 @@ package final class ContainerdBlobs: Sendable {
     private let state = Mutex(State())
 
     /// - Parameters:
-    ///   - list: a file with a line `REPOSITORY MANIFEST-DIGEST` for each image.
+    ///   - list: a file with a line `REPOSITORY DIGEST` for each manifest or image index.
     ///   - directory: containerd's blobs, named by their digests.
     package init(
         list: String, directory: String, cluster: ClusterNode, policy: SharingPolicy, work: WorkQueue, logger: Logger
@@ -97,17 +97,25 @@ package final class ContainerdBlobs: Sendable {
         var found: [LayerPair: (layer: OCIImage.Layer, origins: [Reference])] = [:]
         for line in String(decoding: bytes, as: UTF8.self).split(separator: "\n") {
             let words: [Substring] = line.split(separator: " ")
-            guard words.count == 2, let origin = try? Reference(words[0]), let digest = Digest(String(words[1])),
-                let raw = document(digest, limit: Limits.maxManifestSize),
-                let manifest = try? OCIJSON.decode(Manifest.self, from: raw),
-                let config = document(manifest.config.digest, limit: OCILimits.maxConfigSize),
-                let image = try? OCIImage(manifest: manifest, bytes: raw, config: config)
+            guard words.count == 2, let origin = try? Reference(words[0]), let digest = Digest(String(words[1]))
             else { continue }
-            for layer in image.layers where !layer.isFile {
+            for layer in layers(of: digest, mayBeIndex: true) where !layer.isFile {
                 found[layer.pair, default: (layer, [])].origins.append(origin)
             }
         }
         return found
+    }
+
+    /// For an image index, those of the platforms that containerd has.
+    private func layers(of digest: Digest, mayBeIndex: Bool) -> [OCIImage.Layer] {
+        guard let raw = document(digest, limit: Limits.maxManifestSize) else { return [] }
+        if mayBeIndex, let index = try? OCIJSON.decode(ImageIndex.self, from: raw) {
+            return Set(index.manifests.map(\.digest)).flatMap { layers(of: $0, mayBeIndex: false) }
+        }
+        guard let manifest = try? OCIJSON.decode(Manifest.self, from: raw),
+            let config = document(manifest.config.digest, limit: OCILimits.maxConfigSize)
+        else { return [] }
+        return (try? OCIImage(manifest: manifest, bytes: raw, config: config))?.layers ?? []
     }
 
     private func sample(of layer: Descriptor) -> [UInt8]? {
