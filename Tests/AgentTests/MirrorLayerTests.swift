@@ -1,5 +1,6 @@
 import ChunkCore
 import Concurrency
+import ControlAPI
 import Glibc
 import HTTPTransfer
 import Integrity
@@ -87,6 +88,21 @@ import Testing
             try await nodes[1].mirror.pull(new)
             #expect(nodes[1].bytes(from: registry) == new.blobs[0].count + 1)
             #expect(nodes.allSatisfy { $0.mirror.endpoint.service.dependencies.cache.bytes <= quota })
+        }
+    }
+
+    @Test(arguments: [true, false]) func imagesAreListedWithTheirCachedLayers(isKeyed: Bool) async throws {
+        let image = try await OCIImage.push(to: registry, "app", layers: [1000, 500])
+        try await with(1, isKeyed: isKeyed) { nodes in
+            let mirror: MirrorRig = nodes[0].mirror
+            _ = try await mirror.manifest(image)
+            #expect(mirror.endpoint.images.isEmpty)
+            _ = try await mirror.blob(1, of: image)
+            let listed = try #require(mirror.endpoint.images.first)
+            #expect(listed.references == [image.repository.name])
+            #expect(listed.rawBytes == 1500 && listed.residentBytes == 1000)
+            let identity = try #require(mirror.endpoint.identities[image.manifest])
+            #expect(identity.publicRepository == (isKeyed ? nil : image.repository.name))
         }
     }
 

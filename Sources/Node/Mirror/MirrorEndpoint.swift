@@ -1,4 +1,5 @@
 import AgentTelemetry
+import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
@@ -81,6 +82,32 @@ package final class MirrorEndpoint: Sendable {
 
     /// The values for `chunkctl stat`.
     package var stat: MirrorStat { dependencies.mirrorMetrics.stat(quota: settings.quotaBytes) }
+
+    /// The images that have a layer here, by digest. Sizes are compressed, and a piece counts as a chunk.
+    package var images: [ImageSummary] {
+        service.imageTable.withLock { $0.all }.map { image in
+            ImageSummary(
+                manifestDigest: image.manifest, references: [image.repository.name], mounted: false, tainted: false,
+                pinned: false, quarantined: false, mountPath: "", bootstrapBytes: 0,
+                blobs: image.blobs.dropFirst().map(summary))
+        }.filter { $0.residentBytes > 0 }
+    }
+
+    private func summary(of layer: Descriptor) -> BlobSummary {
+        let isHere: Bool = dependencies.cache.has(layer.digest, size: layer.size)
+        let size: UInt64 = min(layer.size, LayerExchange.maxUnitBytes)
+        let pieces = UInt64(LayerPieces.count(in: size))
+        return BlobSummary(
+            digest: layer.digest, rawBytes: size, residentBytes: isHere ? size : 0, chunks: pieces,
+            residentChunks: isHere ? pieces : 0, fullyCached: isHere)
+    }
+
+    /// How the cluster view knows the shared images.
+    package var identities: [Digest: ImageIdentity] {
+        service.imageTable.withLock { $0.all }.filter { $0.id != nil }.reduce(into: [:]) { identities, image in
+            identities[image.manifest] = ImageIdentity(image.manifest, from: image.repository.name, key: image.key)
+        }
+    }
 
     /// Frees about `bytes` of the cache, from blobs that have been unused for `age`. Returns the bytes freed.
     package func shrinkCache(by bytes: UInt64, unusedFor age: Duration) async -> UInt64 {

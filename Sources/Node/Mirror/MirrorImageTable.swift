@@ -49,6 +49,8 @@ struct MirrorImageTable {
     /// The repositories that were refused to an anonymous caller, and the time until which that counts.
     private var restricted: [String: Duration] = [:]
 
+    var all: [Image] { images.values.sorted { $0.manifest < $1.manifest } }
+
     func has(_ manifest: Digest) -> Bool { images[manifest] != nil }
 
     /// Takes in an image. `access` has just got its manifest; it is nil when an earlier process got it. Returns the

@@ -52,7 +52,7 @@ package final class AgentService: ControlService {
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
-        maps = ResidencyMaps(images: images)
+        maps = ResidencyMaps(images: images, soleMirror: status.soleMirror)
         mounter = Mounter(images: images, metrics: node.metrics, logger: node.logger)
         administration = ImageAdministration(images: images, metrics: node.metrics, logger: node.logger)
         prefetcher = Prefetcher(

@@ -6,6 +6,7 @@ import Concurrency
 import ControlAPI
 import Images
 import LinuxSystem
+import Mirror
 import OCISpec
 import Telemetry
 
@@ -38,6 +39,7 @@ struct ClusterStatus: Sendable {
                 stat: stat, preheat: preheat.images, freeBytes: free,
                 plainPullBytes: images.dependencies.metrics.plainPullBytes.value,
                 installerReason: status.pod.installation?.reason ?? "")
+            local.mirrored = status.soleMirror?.identities
             if let summary: RetentionSummary = await images.retention?.summary() {
                 local.budget = RetentionBudget(summary)
                 local.retention = summary.images.mapValues { ImageRetention($0) }

@@ -38,6 +38,9 @@ final class NodeStatus: Sendable {
         (gate, fetchQueue, metrics, cluster) = (node.gate, node.fetchQueue, node.metrics, node.cluster)
     }
 
+    /// Nil unless the node is mirror-only. Its images are then the mirror's.
+    var soleMirror: MirrorEndpoint? { gate.isAbsent ? mirror : nil }
+
     func list() async throws -> ImagesReply {
         if !gate.isAbsent { try await images.sync.waitUntilSynced() }
         let preheat: PreheatReport = images.preheat.report
@@ -48,6 +51,7 @@ final class NodeStatus: Sendable {
 
     /// Summaries of the gate's images. Soon after a connection the catalogue may not know all of them yet.
     private func summaries() async throws -> [ImageSummary] {
+        if let soleMirror { return soleMirror.images }
         let list = try await gate.list()
         let snapshot = await fetchQueue.snapshot()
         return await images.queries.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
@@ -92,7 +96,12 @@ final class NodeStatus: Sendable {
         reply.reads.missP50Seconds = metrics.missSeconds.quantile(0.5)
         reply.reads.missP99Seconds = metrics.missSeconds.quantile(0.99)
         // Without a gate, the reply still has the values above.
-        guard reply.gateConnected else { return summarized(reply, preheat) }
+        guard reply.gateConnected else {
+            reply = summarized(reply, preheat)
+            // Added last, since a layer that the mirror lacks is no saving.
+            reply.images = soleMirror?.images ?? []
+            return reply
+        }
         guard let counters = try? await gate.counters() else {
             return summarized(reply, preheat, adding: [Self.unresponsive])
         }

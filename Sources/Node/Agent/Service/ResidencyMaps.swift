@@ -2,6 +2,7 @@ import ChunkCore
 import ControlAPI
 import Fetching
 import Images
+import Mirror
 
 /// Downsamples the gate's residency maps for display.
 struct ResidencyMaps: Sendable {
@@ -11,10 +12,11 @@ struct ResidencyMaps: Sendable {
     typealias Blob = (count: Int, bits: [UInt8]?)
 
     let images: ImageService
+    let soleMirror: MirrorEndpoint?
 
     func all() async throws -> ResidencyReply {
         let gate: GateClient = images.dependencies.gate
-        if gate.isAbsent { return ResidencyReply(images: []) }
+        if let soleMirror { return ResidencyReply(images: soleMirror.images.map(Self.map(ofMirrored:))) }
         // Handles are valid only on the connection that listed them.
         guard let connection = gate.current else { throw AgentError(.gateAway, "chunkgate is not connected") }
         let list: [GateProtocol.ImageInfo] = try await gate.list()
@@ -31,11 +33,22 @@ struct ResidencyMaps: Sendable {
                 }
                 blobs.append((Int(blob.chunkCount), bits))
             }
-            var map: ImageResidency = ImageResidency(manifestDigest: image.manifestDigest, references: image.references)
-            (map.chunks, map.residentChunks, map.cells) = (image.chunks, image.residentChunks, Self.cells(blobs))
-            maps.append(map)
+            maps.append(Self.map(of: image, blobs))
         }
         return ResidencyReply(images: maps.sorted { $0.manifestDigest < $1.manifestDigest })
+    }
+
+    private static func map(of image: ImageSummary, _ blobs: [Blob]) -> ImageResidency {
+        var map = ImageResidency(manifestDigest: image.manifestDigest, references: image.references)
+        map.chunks = image.chunks
+        map.residentChunks = image.residentChunks
+        map.cells = cells(blobs)
+        return map
+    }
+
+    /// The limit bounds the work for sizes that a manifest merely claims.
+    private static func map(ofMirrored image: ImageSummary) -> ImageResidency {
+        map(of: image, image.blobs.map { (min(Int($0.chunks), ImageResidency.maxCells), $0.fullyCached ? nil : []) })
     }
 
     static func cells(_ blobs: [Blob]) -> [UInt8] {

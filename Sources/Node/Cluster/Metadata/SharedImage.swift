@@ -31,7 +31,7 @@ struct SharedImage {
         _ image: Digest, from repository: String, keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
         fileKeys: [Digest: ManifestKey]
     ) {
-        identity = ImageIdentity(id: .partSet(image, key: key), publicRepository: key == nil ? repository : nil)
+        identity = ImageIdentity(image, from: repository, key: key)
         blobKeys = keys.map { fileKeys[$0.blob] ?? key }
         blobs = zip(keys, blobKeys).map { WireID.blob($0.blob, index: $0.index, key: $1) }
         (self.repository, self.keys, self.digests, self.key) = (repository, keys, digests, key)

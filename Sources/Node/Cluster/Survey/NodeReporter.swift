@@ -2,6 +2,7 @@ import ChunkCore
 import Concurrency
 import ControlAPI
 import Gossip
+import Integrity
 import LinuxSystem
 import OCISpec
 import PeerNetwork
@@ -19,6 +20,8 @@ package struct LocalStatus: Sendable {
     package var budget: RetentionBudget?
     /// By manifest digest.
     package var retention: [Digest: ImageRetention] = [:]
+    /// The shared images of a mirror-only node.
+    package var mirrored: [Digest: ImageIdentity]?
 
     package init(
         stat: StatReply, preheat: [PreheatStatus], freeBytes: UInt64, plainPullBytes: UInt64 = 0,
@@ -30,10 +33,17 @@ package struct LocalStatus: Sendable {
 }
 
 /// How peers know a shared image.
-struct ImageIdentity: Sendable {
+package struct ImageIdentity: Sendable {
     let id: WireID
     /// The repository that made the image public; nil if it is private.
     let publicRepository: String?
+}
+
+extension ImageIdentity {
+    /// - Parameter key: nil for a public image.
+    package init(_ manifest: Digest, from repository: String, key: ManifestKey?) {
+        self.init(id: .partSet(manifest, key: key), publicRepository: key == nil ? repository : nil)
+    }
 }
 
 /// Builds this node's report, and decides what peers may see of it. Thread-safe.
@@ -59,7 +69,8 @@ final class NodeReporter: Sendable {
     }
 
     func report(_ status: LocalStatus, isForPeers: Bool) -> NodeReport {
-        var report: NodeReport = NodeReport(status, shared: cluster?.images.identities ?? [:], isForPeers: isForPeers)
+        let shared: [Digest: ImageIdentity] = status.mirrored ?? cluster?.images.identities ?? [:]
+        var report = NodeReport(status, shared: shared, isForPeers: isForPeers)
         record(status.stat.traffic ?? TrafficStat())
         report.history = history.withLock { $0.intervals }
         let counters: ClusterMetrics? = cluster?.view.clusterMetrics
