@@ -39,13 +39,30 @@
 {{- end -}}
 {{- $moving := dict -}}
 {{- range (lookup "v1" "Node" "" "").items -}}
-{{- if and (not .spec.unschedulable) (or (not $pool) (has (dig "labels" $pool.key "" .metadata) $pool.values)) -}}
-{{- $_ := set $moving .metadata.name true -}}
+{{- if or (not $pool) (has (dig "labels" $pool.key "" .metadata) $pool.values) -}}
+{{- $_ := set $moving .metadata.name (dig "spec" "unschedulable" false .) -}}
 {{- end -}}
 {{- end -}}
+{{- $lazy := dict -}}
 {{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
 {{- if and (eq (dig "status" "phase" "" .) "Running") (hasKey $moving .spec.nodeName) (eq (first .spec.containers).name "gate") -}}
-{{- fail (printf "%s would become mirror-only, which stalls its lazy pods: set hooks.enabled=true, or drain it first" .spec.nodeName) -}}
+{{- $_ := set $lazy .spec.nodeName (get $moving .spec.nodeName) -}}
+{{- end -}}
+{{- end -}}
+{{- if has true (values $lazy) -}}
+{{- /* A cordoned node may still have the pods that a drain evicts. */ -}}
+{{- range (lookup "v1" "Pod" "" "").items -}}
+{{- $node := dig "spec" "nodeName" "" . -}}
+{{- $owner := dig "metadata" "ownerReferences" list . | first | default dict -}}
+{{- if and (hasKey $lazy $node) (has (dig "status" "phase" "" .) (list "Pending" "Running")) (ne (get .metadata "namespace") $.Release.Namespace)
+    (not (has (get $owner "kind") (list "DaemonSet" "Node"))) -}}
+{{- $_ := set $lazy $node false -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- range $node, $isDrained := $lazy -}}
+{{- if not $isDrained -}}
+{{- fail (printf "%s would become mirror-only, which stalls its lazy pods: set hooks.enabled=true, or drain it first" $node) -}}
 {{- end -}}
 {{- end -}}
 {{- end -}}
