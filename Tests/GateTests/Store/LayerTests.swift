@@ -72,6 +72,24 @@ import Testing
         #expect(try store.layers.prove(blob))
     }
 
+    @Test(.enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
+    func aSyncDoesNotRecordWhatAFailedWritebackLost() throws {
+        let disk = try FaultyDisk(.ext4, size: 256 << 20, journal: .onHealthyDisk)
+        defer { disk.remove() }
+        var tar = TarArchive()
+        tar.add("file", .file, [UInt8](repeating: 1, count: SyncSteps.minBytes))
+        let blob = try write(tar.whole, to: Store(root: disk.path + "/gate", kept: [:]) { _, _ in })
+        try disk.failNextWrite()
+        // Which call gets the error depends on other syncs on the machine.
+        try? blob.writeBack { true }
+        _ = try? blob.sync()
+        let buffer = try PrivateBuffer(size: Limits.maxChunkSize)
+        defer { withExtendedLifetime(buffer) {} }
+        for chunk in 0..<blob.boundaries.count where blob.resident.contains(chunk) {
+            #expect(try blob.verify(chunk, buffer: buffer.bytes))
+        }
+    }
+
     @Test func pagesAreDroppedOnlyAfterASuccessfulSync() throws {
         let blob = try write(to: open())
         let all = 0..<blob.boundaries.rawSize

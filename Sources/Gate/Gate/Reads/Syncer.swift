@@ -7,6 +7,8 @@ final class Syncer: Sendable {
     private struct State {
         var dirtySince: Monotonic?
         var urgent = false
+        /// Whether the next sync is awaited or timed, and so must not be paced.
+        var isHurried: Bool = false
         var completions: [@Sendable () -> Void] = []
     }
 
@@ -32,9 +34,9 @@ final class Syncer: Sendable {
     func start() throws(SystemError) {
         try Thread.start("sync") { [self] in
             while true {
-                let completions: [@Sendable () -> Void] = waitForWork()
-                syncAll()
-                for completion in completions { completion() }
+                let work: State = waitForWork()
+                for open in blobs.all { sync(open, isPaced: !work.isHurried) }
+                for completion in work.completions { completion() }
             }
         }
     }
@@ -50,22 +52,29 @@ final class Syncer: Sendable {
     }
 
     /// Syncs the chunks that were written without the usual delay.
-    func hurry() { state.update { if $0.dirtySince != nil { $0.urgent = true } } }
+    func hurry() {
+        state.update { state in
+            guard state.dirtySince != nil else { return }
+            state.urgent = true
+            state.isHurried = true
+        }
+    }
 
     /// Syncs without delay, and calls `completion` afterwards. False when too many wait for that.
     func hurry(then completion: @escaping @Sendable () -> Void) -> Bool {
         state.update { state in
             guard state.completions.count < Self.maxCompletions else { return false }
             (state.dirtySince, state.urgent) = (state.dirtySince ?? .now, true)
+            state.isHurried = true
             state.completions.append(completion)
             return true
         }
     }
 
-    /// Returns the completions of the sync that is due.
-    private func waitForWork() -> [@Sendable () -> Void] {
+    /// Returns the requests for the sync that is due.
+    private func waitForWork() -> State {
         var due: Monotonic?
-        var completions: [@Sendable () -> Void] = []
+        var work = State()
         while true {
             let ready: Bool? = state.wait(until: due) { state in
                 guard let since = state.dirtySince else { return nil }
@@ -75,10 +84,10 @@ final class Syncer: Sendable {
                     return false
                 }
                 guard state.urgent || Monotonic.now >= end else { return nil }
-                (completions, state) = (state.completions, State())
+                work = exchange(&state, with: State())
                 return true
             }
-            if ready == true { return completions }
+            if ready == true { return work }
         }
     }
 
@@ -86,8 +95,9 @@ final class Syncer: Sendable {
     func syncAll() { for open in blobs.all { sync(open) } }
 
     /// Syncs one blob now, if it has something to sync.
-    func sync(_ open: OpenBlob) {
+    func sync(_ open: OpenBlob, isPaced: Bool = false) {
         do throws(StoreError) {
+            if isPaced { try open.blob.writeBack { !state.withLock { $0.isHurried } } }
             if try open.blob.sync() == .fullyCached { markFullyCached(open) }
         } catch {
             counters.add(.syncErrors)

@@ -376,12 +376,7 @@ final class Blob: Sendable {
             try map.writeAll(snapshot.encodeBank(), at: snapshot.bankOffset)
             try map.dataSync()
         } catch {
-            durable.withLock { state in
-                state.failures += 1
-                state.lostSince = .now
-                resident.replace(bits: state.map.bits)
-            }
-            throw StoreError(error, "sync blob \(key.blob)")
+            throw noteFailedSync(error)
         }
         return durable.withLock { state in
             // The map on disk still has a chunk that was found damaged meanwhile. It must not come back from there.
@@ -392,6 +387,31 @@ final class Blob: Sendable {
             if complete { state.fullyCached = true }
             return complete ? .fullyCached : .synced
         }
+    }
+
+    /// Writes new chunks back in steps, so that `sync` has little to queue. An error counts as a failed sync, since the
+    /// kernel reports it only once (law 19).
+    func writeBack(while mayContinue: () -> Bool) throws(StoreError) {
+        guard let bits = durable.withLock({ $0.dirtyBytes < SyncSteps.minBytes ? nil : $0.map.bits }) else { return }
+        var steps = SyncSteps(boundaries, durable: bits)
+        while let pass = steps.nextPass(resident: resident.bits()) {
+            for range in pass {
+                guard mayContinue() else { return }
+                try syncing.withLock { _ throws(StoreError) in
+                    do throws(SystemError) { try data.writeBack(range) } catch { throw noteFailedSync(error) }
+                }
+            }
+        }
+    }
+
+    /// Called with `syncing` held.
+    private func noteFailedSync(_ error: SystemError) -> StoreError {
+        durable.withLock { state in
+            state.failures += 1
+            state.lostSince = .now
+            resident.replace(bits: state.map.bits)
+        }
+        return StoreError(error, "sync blob \(key.blob)")
     }
 
     /// The map as it is to be written, with all bits whose bytes were written before. Called under the lock.
