@@ -232,7 +232,7 @@ package final class ClusterIndexer: Sendable {
         let signer: IndexMaker.Signer = try dependencies.signer()
         let intake = try LayerIntake(
             layer, backlog: capacity.backlog, needsIndex: state.store.record(record) == nil,
-            hashing: dependencies.hashing, in: directory)
+            hashing: dependencies.hashing, work: dependencies.work, in: directory)
         state.uploads[layer.digest] = Upload(
             peer: peer, offer: offer, layer: layer, record: record, signer: signer, intake: intake,
             lastPiece: dependencies.now())

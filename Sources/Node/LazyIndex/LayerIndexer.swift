@@ -1,4 +1,5 @@
 import ChunkCore
+import Concurrency
 import ImageFormat
 import Integrity
 import LinuxSystem
@@ -48,7 +49,7 @@ final class LayerIndexer {
     private let compressor: FrameCompressor
     private var splitter = LayerSplitter()
     private var data = LayerData()
-    private var archive = SHA256()
+    private let archive: SideHasher
     /// The headers that are compressed, and those that are not yet.
     private var headers: [UInt8] = []
     private var pending: [UInt8] = []
@@ -61,7 +62,8 @@ final class LayerIndexer {
     /// The number of chunks for which a checkpoint was requested.
     private var placed = 0
 
-    init(_ layer: OCIImage.Layer, hashing: HashingMode = .single) throws {
+    init(_ layer: OCIImage.Layer, hashing: HashingMode = .single, work: WorkQueue? = nil) throws {
+        archive = SideHasher(on: work)
         hasher = .selected(by: hashing)
         self.layer = layer
         decoder = try LayerDecoder(layer.compression, notingCheckpoints: .onDemand(size: layer.descriptor.size))

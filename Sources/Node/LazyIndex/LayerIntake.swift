@@ -1,4 +1,5 @@
 import ChunkCore
+import Concurrency
 import Glibc
 import Integrity
 import LinuxSystem
@@ -13,16 +14,19 @@ final class LayerIntake: @unchecked Sendable {
     let capacity: UInt64
     private let layer: IndexProtocol.Layer
     private let file: File
-    private var hasher = SHA256()
+    private let hasher: SideHasher
     /// Nil for a layer that is only hashed.
     private var indexer: Result<LayerIndexer, any Error>?
 
     /// - Parameters:
     ///   - backlog: limit of the file, a whole number of pieces.
     ///   - needsIndex: false if the upload only proves that a node has the layer.
-    init(_ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, hashing: HashingMode, in directory: String)
-        throws
-    {
+    ///   - work: its free threads hash the layer and its archive.
+    init(
+        _ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, hashing: HashingMode, work: WorkQueue,
+        in directory: String
+    ) throws {
+        hasher = SideHasher(on: work)
         (self.layer, capacity) = (layer, min(layer.size, backlog))
         let path = directory + "/upload"
         file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
@@ -31,7 +35,7 @@ final class LayerIntake: @unchecked Sendable {
         let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
             compression: layer.compression, diffID: layer.diffID)
-        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: hashing)) }
+        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: hashing, work: work)) }
     }
 
     /// Overwrites the piece `capacity` bytes before, which must have been read.
