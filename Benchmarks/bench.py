@@ -1,5 +1,6 @@
 """What the sections of one run share: the registry's contents and the samples."""
 
+import contextlib
 import json
 import random
 import shutil
@@ -54,7 +55,9 @@ class Bench:
         """One of `images.RECIPES`. The index is not cached, because it comes from the programs under test."""
         key = f"{'indexed' if is_indexed else 'plain'}/{name}", "1"
         if key not in self.pushed:
-            self.push(images.layout(name, self.cache), *key)
+            layout = images.layout(name, self.cache)
+            self.link_blobs(layout, key[0])
+            self.push(layout, *key)
             if is_indexed:
                 self.index(self.pushed[key])
         return self.pushed[key]
@@ -89,6 +92,18 @@ class Bench:
             shutil.rmtree(tree)
             self.register(compression, "1")
         return self.pushed[compression, "1"]
+
+    def link_blobs(self, layout: Path, repository: str) -> None:
+        """Spares `push` the upload, unless the layout is on another file system."""
+        for blob in (layout / "blobs/sha256").iterdir():
+            digest = f"sha256:{blob.name}"
+            data = Path(self.storage.data_file({"digest": digest}))
+            link = Path(self.storage.directory, "docker/registry/v2/repositories", repository, "_layers/sha256", blob.name, "link")
+            for path in (data, link):
+                path.parent.mkdir(parents=True, exist_ok=True)
+            with contextlib.suppress(OSError):
+                data.hardlink_to(blob)
+                link.write_text(digest)
 
     def push(self, layout: Path, repository: str, tag: str) -> None:
         rig.run("skopeo", "copy", "--quiet", "--insecure-policy", "--preserve-digests", "--dest-tls-verify=false",

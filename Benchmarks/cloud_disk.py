@@ -41,11 +41,9 @@ def limited(directory: Path | str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def new_disk(is_limited: bool) -> Iterator[None]:
+def new_disk() -> Iterator[None]:
     """Testbeds use it meanwhile."""
     with LargeDisk(f"{rig.WORK}/new") as disk, contextlib.ExitStack() as undo:
-        if is_limited:
-            undo.enter_context(limited(disk.directory))
         undo.callback(setattr, nodes, "DIRECTORY", nodes.DIRECTORY)
         nodes.DIRECTORY = f"{disk.directory}/cluster"
         yield

@@ -47,6 +47,11 @@ def cold_start(runtime: CloudRuntime, image: Image, case: CloudCase) -> Iterator
     run |= fsyncs
 
 
+def disk_limits(testbed: Testbed, case: CloudCase) -> contextlib.AbstractContextManager[None]:
+    """For the timed phases, since the limits would only prolong the others."""
+    return cloud_disk.limited(testbed.directory) if case.has_cloud_disk else contextlib.nullcontext()
+
+
 def registry_traffic(testbed: Testbed, image: Image) -> Run:
     sizes = [found.size for found in testbed.registry.responses(0, time.monotonic()) if image.repository in found.path]
     return {"copies": round(sum(sizes) / image.size, 4), "requests": len(sizes)}
@@ -56,8 +61,9 @@ def registry_traffic(testbed: Testbed, image: Image) -> Run:
 def baseline(bench: Bench, case: CloudCase, snapshotter: str, _round: int) -> Run:
     """The sections of one run that differ only in the engine share it."""
     image = bench.real_image(case.image, is_indexed=False)
-    with cloud_disk.new_disk(case.has_cloud_disk), Testbed(bench, 1, REGIONAL) as testbed:
-        with cold_start(CloudRuntime(testbed, FIRST, snapshotter), image, case) as (run, _):
+    with cloud_disk.new_disk(), Testbed(bench, 1, REGIONAL) as testbed:
+        runtime = CloudRuntime(testbed, FIRST, snapshotter)
+        with disk_limits(testbed, case), cold_start(runtime, image, case) as (run, _):
             run |= registry_traffic(testbed, image)
         # After a conflict in its settings, containerd silently pulls without its transfer service, and so without ranges.
         if snapshotter == "erofs" and run["requests"] <= len(image.blobs) + 3:
@@ -102,12 +108,13 @@ def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> di
     """The results by the name of their sample."""
     indexer = start_indexer(testbed)
     runtimes = {node: CloudRuntime(testbed, node, "chunkd") for node in (FIRST, SECOND)}
-    with cold_start(runtimes[FIRST], image, case) as (first, began):
-        require_engine(testbed, FIRST, image, engine)
-    index = {"seconds": round(await_index(testbed, image) - began, 3)}
+    with disk_limits(testbed, case):
+        with cold_start(runtimes[FIRST], image, case) as (first, began):
+            require_engine(testbed, FIRST, image, engine)
+        index = {"seconds": round(await_index(testbed, image) - began, 3)}
     testbed.wait_until_complete(FIRST, TIMEOUT)
     testbed.drop_page_cache(FIRST)
-    with cold_start(runtimes[SECOND], image, case) as (second, began):
+    with disk_limits(testbed, case), cold_start(runtimes[SECOND], image, case) as (second, began):
         require_engine(testbed, SECOND, image, engine)
         testbed.wait_until_complete(SECOND, TIMEOUT)
         complete = {"seconds": round(time.time() - began, 3), "sources": testbed.bytes_by_source(SECOND)}
@@ -117,7 +124,7 @@ def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> di
 
 def measure(case: CloudCase, engine: str, bench: Bench) -> None:
     image = bench.real_image(case.image, is_indexed=False)
-    with (cloud_disk.new_disk(case.has_cloud_disk),
+    with (cloud_disk.new_disk(),
           Testbed(bench, 2, REGIONAL, engine=engine, settings=CHART_SETTINGS, zones="a") as testbed):
         try:
             results = {name: show(name, run) for name, run in roll_out(testbed, image, case, engine).items()}

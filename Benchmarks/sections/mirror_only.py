@@ -102,7 +102,7 @@ def pull_from_a_peer(testbed: Testbed, image: Image, case: CloudCase) -> tuple[R
 
 def from_a_peer(case: CloudCase, bench: Bench) -> None:
     image = bench.real_image(case.image, is_indexed=False)
-    with cloud_disk.new_disk(is_limited=False), Testbed(bench, 2, REGIONAL, zones="a") as testbed:
+    with cloud_disk.new_disk(), Testbed(bench, 2, REGIONAL, zones="a") as testbed:
         try:
             run, memory = pull_from_a_peer(testbed, image, case)
         finally:

@@ -30,7 +30,7 @@ TRACE_SECONDS = 65
 def cluster(bench: Bench, section: str, holders: int, others: int) -> Iterator[Testbed]:
     """The first nodes are the holders."""
     settings = f"{CHART_SETTINGS}\nhub.endpoint: {ENDPOINT}"
-    with cloud_disk.new_disk(is_limited=False), Testbed(bench, holders + others, REGIONAL, settings=settings, zones="a") as testbed:
+    with cloud_disk.new_disk(), Testbed(bench, holders + others, REGIONAL, settings=settings, zones="a") as testbed:
         try:
             start_indexer(testbed)
             for node in range(1, holders + 1):
