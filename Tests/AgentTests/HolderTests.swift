@@ -220,15 +220,6 @@ import Testing
         }
     }
 
-    @Test func aLocalRegistryMustBeConfigured() async throws {
-        let other = try AgentFixture()
-        try await run(node: 0) { node in
-            let registry = node.agent.images.dependencies.registry
-            #expect(registry.acceptsFromPeers(origin.host) && registry.acceptsFromPeers("registry.example"))
-            #expect(!registry.acceptsFromPeers(other.host))
-        }
-    }
-
     @Test(arguments: [false, true]) func diskPressureEvictsRetainedImagesAtOnce(byDigest: Bool) async throws {
         try await run(node: 0, budget: 64 << 20) { holder in
             try await run(node: 1) { worker in

@@ -161,11 +161,14 @@ package final class IndexerRuntime: Sendable {
 
     private func make(_ image: Reference, _ maker: IndexMaker, _ registry: RegistryClient) async -> Bool {
         do {
-            let made = try await maker.make(
-                image, platform: .current,
-                in: RegistryIndexStore(registry, repository.map { .ofIndexer($0) } ?? .ofImage(image)),
-                annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: WallClock.seconds)]
-            ) { _, _ in }
+            // An indexer may run beside its registry without any configuration.
+            let made = try await registry.onBehalfOfPeer(for: image, allowsLocal: true) { [repository] in
+                try await maker.make(
+                    image, platform: .current,
+                    in: RegistryIndexStore(registry, repository.map { .ofIndexer($0) } ?? .ofImage(image)),
+                    annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: WallClock.seconds)]
+                ) { _, _ in }
+            }
             metrics.indexes["made"].increment()
             logger.info(
                 "index created",

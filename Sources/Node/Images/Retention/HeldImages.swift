@@ -194,7 +194,11 @@ final class HeldImages {
     private func open(_ entry: Entry) async {
         let image: Digest = entry.offer.manifest
         do {
-            if table.states[image] == nil { try await withTimeout(Self.openTimeout) { try await self.pull(entry) } }
+            if table.states[image] == nil {
+                try await opener.dependencies.registry.onBehalfOfPeer(for: Reference(entry.offer.reference)) {
+                    try await withTimeout(Self.openTimeout) { try await self.pull(entry) }
+                }
+            }
             if access.isWithheld(image) { throw RetentionOpener.privateImage }
             let layers: [RetentionOffer.Layer] = table.retainableBlobs(of: image).map(\.layer)
             guard let origin = table.states[image]?.repository, !layers.isEmpty else { throw PullRequest.NotLazy() }

@@ -24,9 +24,6 @@ struct RetentionOpener {
     /// The manifest, as its registry gives it to this node's own credentials.
     func resolve(_ offer: RetentionOffer) async throws -> ResolvedManifest {
         let reference = try Reference(offer.reference)
-        guard reference.isHub || opener.dependencies.registry.acceptsFromPeers(reference.registry) else {
-            throw RegistryError(.unauthorized, "\(reference.registry) is a local address, and is not in registries")
-        }
         var manifest: ResolvedManifest = try await opener.resolver.loader.fetchManifest(reference)
         guard manifest.digest == offer.manifest else {
             throw RegistryError(.notFound, "\(offer.reference) is another image")

@@ -317,7 +317,7 @@ extension RegistryClient {
             priority: call.priority,
             security: security,
             proxy: configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port),
-            timeouts: timeouts, addressPolicy: addressPolicy(chain), bufferSize: call.bufferSize)
+            timeouts: timeouts, addressPolicy: addressPolicy(chain, from: call.endpoint), bufferSize: call.bufferSize)
         request.usesNewConnection = call.usesNewConnection
         let filtered = TransferSink(
             head: { head in
@@ -355,7 +355,10 @@ extension RegistryClient {
 
     /// The addresses that a request may reach. One for another process never reaches the mirror itself, where it could
     /// recurse, or an instance metadata service.
-    private func addressPolicy(_ chain: RedirectPolicy) -> AddressPolicy {
+    private func addressPolicy(_ chain: RedirectPolicy, from endpoint: Endpoint) -> AddressPolicy {
+        if let offered = Self.offered, offered.covers(endpoint), chain.current.origin == endpoint.origin {
+            return .only { offered.allows(IPAddress($0)?.scope) }
+        }
         guard configuration.servesOthers else { return chain.addressPolicy }
         let isMirrorPort: Bool = Int(chain.current.origin.port) == configuration.mirrorPort
         return .only { [policy = chain.addressPolicy] address in
