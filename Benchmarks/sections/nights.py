@@ -38,8 +38,6 @@ class RetainedNights(Nights):
     """The stable nodes are holders, with their own credentials for the private services."""
 
     def __init__(self, registry: MemoryRegistry, fleet: Fleet) -> None:
-        # The chart sets `holders`. Without `public`, a node with credentials takes all of the registry's images for private.
-        fleet.cluster_settings |= {"holders": "*", "public": [f"{registry.host}/service-*"]}
         super().__init__(registry, fleet)
         for node in self.stable:
             password = node.directory / "password"
@@ -48,6 +46,7 @@ class RetainedNights(Nights):
             shutil.chown(password, "chunkd")
             node.settings["registries"][registry.host] |= {"username": LOGIN["username"], "passwordFile": str(password)}
             node.settings["cluster"]["retain"] = BUDGET
+            node.certify_as_holder()
         fleet.restart(*self.stable)
 
     def drain(self, place: int) -> None:

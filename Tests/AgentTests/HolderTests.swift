@@ -77,12 +77,12 @@ import Testing
 
     /// Runs an agent that downloads only what is read. Node 0 is the seed and a holder, and keeps its state.
     private func run(
-        node number: Int, budget: UInt64 = 0, unshared: Bool = false, isPrivate: Bool = false, holders: String = "",
+        node number: Int, budget: UInt64 = 0, unshared: Bool = false, isPrivate: Bool = false, hasRole: Bool = false,
         _ body: (Node) async throws -> Void
     ) async throws {
         let fixture = number == 0 ? origin : try AgentFixture()
         fixture.gate.giveBlobFiles()
-        let files = try await authority.files("node-\(number)", force: true)
+        let files = try await authority.files("node-\(number)", force: true, isHolder: hasRole)
         let port = number == 0 ? seed : try Ports.free()
         var settings: AgentSettings = fixture.onlyWhatIsRead
         settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
@@ -93,7 +93,6 @@ import Testing
         settings.cluster.caFile = files.bundle
         settings.cluster.trustDomain = "\(authority.trustDomain)"
         settings.cluster.retainBytes = budget
-        settings.cluster.holders = try #require(HolderList(holders))
         if isPrivate { settings.cluster.keyedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
         if unshared { settings.cluster.unsharedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
         try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
@@ -194,29 +193,33 @@ import Testing
         }
     }
 
-    @Test(arguments: ["", "node-7,other-*", "node-0", "node-*"])
-    func aPrivateNameGoesOnlyToListedHolders(list: String) async throws {
-        try await run(node: 0, budget: 64 << 20, isPrivate: true, holders: "node-0") { holder in
-            try await run(node: 1, isPrivate: true, holders: list) { worker in
-                let isListed: Bool = ["node-0", "node-*"].contains(list)
-                let unretained: UInt64? = isListed ? 0 : list.isEmpty ? 1 : nil
-                try await prefetch(image, on: worker)
-                #expect(try await drain(worker) == unretained)
-                #expect(await holder.retention.holder?.images.entries.isEmpty == !isListed)
-                let stranger = try #require(NodeName("node-1"))
-                #expect(await holder.retention.holder?.answer(RetentionRequest(), from: stranger).inventory == nil)
+    @Test(arguments: [false, true]) func aPrivateNameGoesOnlyToCertifiedHolders(hasRole: Bool) async throws {
+        try await run(node: 0, budget: 64 << 20, isPrivate: true, hasRole: hasRole) { holder in
+            try await run(node: 2, budget: 64 << 20, isPrivate: true) { stranger in
+                try await run(node: 1, isPrivate: true) { worker in
+                    try #require(await Wait.eventually(.seconds(60)) { worker.agent.cluster?.memberCount == 3 })
+                    try await prefetch(image, on: worker)
+                    #expect(try await drain(worker) == (hasRole ? 0 : 1))
+                }
+                #expect(await holder.retention.holder?.images.entries.isEmpty == !hasRole)
+                #expect(await stranger.retention.holder?.images.entries.isEmpty == true)
+                let name = try #require(NodeName(hasRole ? "node-2" : "node-1"))
+                #expect(await holder.retention.holder?.answer(RetentionRequest(), from: name).inventory == nil)
             }
         }
     }
 
-    @Test func aHolderWithoutAListRefusesPrivateImages() async throws {
+    @Test func aHolderWithoutTheRoleRefusesPrivateImages() async throws {
         try await run(node: 0, budget: 64 << 20, isPrivate: true) { holder in
-            try await run(node: 1, isPrivate: true, holders: "*") { worker in
-                try await prefetch(image, on: worker)
-                #expect(try await drain(worker) == 1)
-                #expect(await worker.retention.progress(of: image.manifest).reason == .unauthorized)
-                #expect(try await holder.agent.gate.list().isEmpty)
-            }
+            let held = try #require(await holder.retention.holder?.images)
+            let json = #"{"id": "\#(image.blob)", "bytes": 1024, "chunks": 1}"#
+            let offer = RetentionOffer(
+                manifest: image.manifest, reference: try Reference(image.reference).byDigest(image.manifest).canonical,
+                lastUsed: 1, layers: [try JSONDecoder().decode(RetentionOffer.Layer.self, from: Data(json.utf8))])
+            await held.take(offer, from: try #require(NodeName("node-1")))
+            try #require(
+                await Wait.eventually(.seconds(60)) { await held.obstacle(to: image.manifest) == .unauthorized })
+            #expect(try await holder.agent.gate.list().isEmpty)
         }
     }
 

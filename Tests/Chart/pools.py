@@ -27,8 +27,6 @@ def agents(objects: Objects, target: Any) -> list[str]:
         expect(not is_mirror or not {"snapshotter", "credentials"} & settings.keys(), "a mirror has a lazy node's settings")
         expect(not is_mirror or "retain" not in settings["cluster"], "a mirror is a holder")
         expect(not is_mirror or settings["controlSocket"] == "/run/chunkd/agent/control.sock", "the socket is in an open directory")
-        if ("DaemonSet", "chunkd-retain") in objects:
-            expect(settings["cluster"]["holders"] == "*", "the pools disagree about the holders")
         found.append(variables(item, "agent").get("CHUNKD_CLUSTER_RETAIN", "mirror" if is_mirror else "lazy"))
     return found
 
@@ -48,7 +46,24 @@ def check_moves_without_hooks() -> None:
         expect("drain it" in template(server, CHART, pool, "--set=hooks.enabled=false").stderr, "a cordon counts as a drain")
 
 
+def check_holder_role() -> None:
+    """Exactly the agents with a budget get it."""
+    modes = {"issuer": "", "generated": "", "certManager": ",certificates.certManager.issuer.name=ca"}
+    for selection in "", ",retain.nodes.label=pool,retain.nodes.values={a}":
+        for mode, needed in modes.items():
+            objects = render(None, CHART, HOOKS, "--set=mirror.nodes.label=os,mirror.nodes.values={b}",
+                             f"--set=retain.size=1GiB{selection},certificates.mode={mode}{needed}")
+            issuer = yaml.safe_load(objects["ConfigMap", "chunkd"]["data"].get("issuer.yaml", "issuer: {}"))["issuer"]
+            for (kind, name), item in objects.items():
+                if kind == "DaemonSet" and not hook_events(item):
+                    has_role = {"issuer": name in issuer.get("holderDaemonSets", "").split(","),
+                                "generated": "'value': 'holder'" in str(item), "certManager": "holder.chunkd.invalid" in str(item)}[mode]
+                    expect(has_role == ("CHUNKD_CLUSTER_RETAIN" in variables(item, "agent")), f"{name} has the wrong role with {mode}")
+            expect(any(name.startswith("chunkd-holders-") for _, name in objects), "a kubelet can make its node a holder")
+
+
 def main() -> None:
+    check_holder_role()
     check_moves_without_hooks()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
     for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),

@@ -106,6 +106,10 @@ class Node(Host):
     def metric(self, name: str) -> float:
         return metric(self.settings["metrics"]["address"], name)
 
+    def certify_as_holder(self) -> None:
+        """As the chart's issuer does for the nodes of `retain`. A running agent loads the new certificate by itself."""
+        identity(self.name, "--holder")
+
     def live_peers(self) -> set[str]:
         return {peer["name"] for peer in self.request("/v1/peers")["peers"] if peer["state"] == "alive"}
 

@@ -65,8 +65,7 @@ mirror:
 
 retain:
   # -- Disk space, such as `50GiB`, in which a node keeps its share of recently used images and models
-  # (`cluster.retain`). If empty, none. This sets `chunkd.cluster.holders` to `*`, so any member can learn the names of
-  # private images; list the holders there to prevent that.
+  # (`cluster.retain`). If empty, none. These nodes learn the names of private images.
   size: ""
   nodes:
     # -- Node label that selects the nodes with that space.
@@ -174,9 +173,9 @@ controller:
   # -- Run the controller, which removes startup taints and tells the agents which nodes were removed. It is the only
   # pod that may change Nodes. See docs/install/autoscaling.md.
   enabled: true
-  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints, and the one
-  # that keeps users from labeling a running node into `mirror.nodes`. Turn it off only if you
-  # may not manage such policies.
+  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints, and those
+  # that keep users from labeling a running node into `mirror.nodes`, and kubelets into `retain.nodes`. Turn it off
+  # only if you may not manage such policies.
   admissionPolicy: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
   startupTaints: []

@@ -167,8 +167,6 @@
 #   uploadRatePerPeer: unlimited
 #   # Disk space for this node's share of the images and models that the cluster has recently used. 0: none.
 #   retain: 0
-#   # Names of the nodes that may be holders, and so learn the names of private images. A trailing `*` matches any suffix. If empty, only public images are retained.
-#   holders: []
 
 # snapshotter:
 #   # Serve snapshots to containerd (proxy plugin `chunkd`).
@@ -207,6 +205,8 @@
 #   nodeAccount: ""
 #   # For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer.
 #   indexerAccount: ""
+#   # For the issuer itself: DaemonSets whose agents are certified as holders, comma-separated.
+#   holderDaemonSets: ""
 #   # For the issuer itself: lifetime of a certificate. Clients renew it after two thirds.
 #   validity: 24h
 

@@ -19,8 +19,8 @@ struct NodeEnrollment: Sendable {
         guard let source: Enrollment.Source = try Enrollment.Source(settings) else { return nil }
         name = source.expectedName(of: .node)
         enrollment = Enrollment(
-            node: name, from: source, certificateFile: settings.cluster.certFile, keyFile: settings.cluster.keyFile,
-            logger: logger)
+            node: name, isHolder: settings.cluster.retainBytes > 0, from: source,
+            certificateFile: settings.cluster.certFile, keyFile: settings.cluster.keyFile, logger: logger)
     }
 
     /// Runs until the task is cancelled.

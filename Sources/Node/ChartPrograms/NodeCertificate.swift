@@ -18,7 +18,8 @@ enum NodeCertificate {
         let files =
             pod["KIND"] == "indexer"
             ? try authority.issue(indexer: name, validity: validity, output: directory, force: true)
-            : try authority.issue(name, validity: validity, output: directory, force: true)
+            : try authority.issue(
+                name, isHolder: pod["KIND"] == "holder", validity: validity, output: directory, force: true)
         try Directory.rename(files.key, to: directory + "/tls.key")
         try Directory.rename(files.certificate, to: directory + "/tls.crt")
         guard let bundle = pod.text(of: "/run/authority/ca.crt") else { throw ProgramError("cannot read the CA") }

@@ -133,7 +133,7 @@ package final class ClusterNode: Sendable {
         let record: NodeRecord = store.current == nil ? bare : try RecordSigner(store).signed(bare)
         view = ClusterView(
             record, metrics: dependencies.metrics, clusterMetrics: dependencies.clusterMetrics,
-            logger: dependencies.logger, holders: settings.holders)
+            logger: dependencies.logger)
         let makeClient: (PeerClient.Limits) -> PeerClient = { [store, view] limits in
             PeerClient(
                 store: store, limits: limits, observer: observer,

@@ -21,6 +21,7 @@ package struct IssuerRuntime: Sendable {
         configuration.configMap = settings.issuer.configMap
         configuration.nodeAccount = settings.issuer.nodeAccount
         configuration.indexerAccount = settings.issuer.indexerAccount
+        configuration.holderDaemonSets = settings.issuer.holderDaemonSets
         configuration.validity = settings.issuer.validity
         configuration.environment = Environment.all
         configuration.serviceAccountDirectory = serviceAccountDirectory

@@ -45,11 +45,11 @@ struct CertificateAuthority: Sendable {
 
     /// What a certificate may be used for.
     enum Purpose {
-        case peer, signing, server
+        case peer, holder, signing, server
 
         fileprivate var usages: [CertificateTemplate.Usage] {
             switch self {
-            case .peer: [.serverAuth, .clientAuth]
+            case .peer, .holder: [.serverAuth, .clientAuth]
             case .signing: [.codeSigning]
             case .server: [.serverAuth]
             }
@@ -63,8 +63,8 @@ struct CertificateAuthority: Sendable {
         guard now < notAfter else { throw IssuerError(.unavailable, "the CA certificate has expired") }
         let template: CertificateTemplate = CertificateTemplate(
             role: .leaf(purpose.usages, identifiesKey: false), commonName: String(uri.split(separator: "/").last ?? ""),
-            uris: [uri], notBefore: now - IssuerProtocol.backdateSeconds,
-            notAfter: min(now + seconds, notAfter))
+            uris: [uri], dnsNames: purpose == .holder ? [HolderRole.dnsName] : [],
+            notBefore: now - IssuerProtocol.backdateSeconds, notAfter: min(now + seconds, notAfter))
         return try sign(template, for: publicKey)
     }
 

@@ -154,7 +154,6 @@ package struct AgentSettings: Equatable, Sendable {
         package var uploadBytesPerSecondPerPeer: UInt64?
         /// The budget for retention; 0 for none.
         package var retainBytes: UInt64 = 0
-        package var holders = HolderList()
 
         package var isEnabled: Bool { !certFile.isEmpty }
     }
@@ -210,6 +209,7 @@ package struct AgentSettings: Equatable, Sendable {
         package var configMap: String = ""
         package var nodeAccount: String = ""
         package var indexerAccount: String = ""
+        package var holderDaemonSets: String = ""
         package var validity: Duration = .zero
     }
 

@@ -268,14 +268,6 @@ extension Setting {
         }
     }
 
-    static func holders(_ key: String, _ field: any Field<HolderList>, _ doc: String) -> Setting {
-        Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in
-            guard let list = HolderList(text) else { return "names of nodes, such as store-1,system-*" }
-            settings[keyPath: field] = list
-            return nil
-        }
-    }
-
     /// URLs of directories on web servers, with commas; empty by default.
     static func directories(_ key: String, _ field: any Field<[String]>, _ doc: String) -> Setting {
         Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in

@@ -222,10 +222,6 @@ package enum SettingsTable {
             "cluster.retain", \.cluster.retainBytes, "0", 0...(1 << 50),
             "Disk space for this node's share of the images and models that the cluster has recently used. 0: none."
         ),
-        .holders(
-            "cluster.holders", \.cluster.holders,
-            "Names of the nodes that may be holders, and so learn the names of private images. A trailing `*` matches any suffix. If empty, only public images are retained."
-        ),
         .bool(
             "snapshotter.enabled", \.snapshotter.enabled, false,
             "Serve snapshots to containerd (proxy plugin `chunkd`)."
@@ -274,6 +270,9 @@ package enum SettingsTable {
         .text(
             "issuer.indexerAccount", \.issuer.indexerAccount,
             "For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer."),
+        .text(
+            "issuer.holderDaemonSets", \.issuer.holderDaemonSets,
+            "For the issuer itself: DaemonSets whose agents are certified as holders, comma-separated."),
         .duration(
             "issuer.validity", \.issuer.validity, "24h", .seconds(30)...(.seconds(31_536_000)),
             "For the issuer itself: lifetime of a certificate. Clients renew it after two thirds."),

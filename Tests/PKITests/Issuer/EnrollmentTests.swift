@@ -46,6 +46,22 @@ import Testing
         }
     }
 
+    @Test func aNodeWithABudgetJoinsAndAsksUntilItIsCertifiedAsAHolder() async throws {
+        try await IssuerRig.run { rig in
+            try rig.mountBundle()
+            try await rig.enroll("node-1", isHolder: true) { events in
+                try #require(await eventually { "\(events.all)".contains("as a holder") })
+                #expect(events.all.contains(.issued(wasUsable: false)))
+                #expect(!events.all.contains(.issued(wasUsable: true)))
+            }
+            for expected in [Enrollment.Event.issued(wasUsable: true), .current] {
+                try await rig.enroll("node-1", pod: "store-x7k2p", isHolder: true) { events in
+                    #expect(await eventually { events.all.last == expected })
+                }
+            }
+        }
+    }
+
     @Test func aNewCALeadsToANewCertificate() async throws {
         try await IssuerRig.run { rig in
             try rig.mountBundle()

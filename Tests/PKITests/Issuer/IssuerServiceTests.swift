@@ -30,6 +30,20 @@ import Testing
         }
     }
 
+    @Test func onlyAgentsOfTheListedDaemonSetsAreHolders() async throws {
+        let pods: [(account: String, name: String, isHolder: Bool)] = [
+            ("agent", "store-x7k2p", true), ("agent", String(repeating: "a", count: 58) + "x7k2p", true),
+            ("agent", "store-mirror-x7k2p", false), ("agent", "store", false), ("indexer", "store-x7k2p", false),
+        ]
+        try await IssuerRig.run { rig in
+            for pod in pods {
+                let token: String = rig.api.token(account: pod.account, node: "node-1", pod: pod.name)
+                let leaf: TrustBundle.Leaf = try await rig.request(.node, token: token)
+                #expect(leaf.isHolder == pod.isHolder, "\(pod)")
+            }
+        }
+    }
+
     @Test func badTokensAreRefusedWithTheCauseAndWithoutTheToken() async throws {
         try await IssuerRig.run { rig in
             let forged: String = await rig.refusal(.node, token: "forged-token")

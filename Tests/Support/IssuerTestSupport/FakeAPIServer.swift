@@ -92,7 +92,8 @@ final class FakeAPIServer: Sendable {
             $0.reviews[token] = """
                 {"authenticated":true,"audiences":["\(audience)"],"user":{
                 "username":"system:serviceaccount:chunkd:\(account)",
-                "extra":{\(extra)"authentication.kubernetes.io/pod-uid":["\(pod)"]}}}
+                "extra":{\(extra)"authentication.kubernetes.io/pod-name":["\(pod)"],
+                "authentication.kubernetes.io/pod-uid":["\(pod)"]}}}
                 """
         }
         return token

@@ -35,6 +35,7 @@ struct IssuerRig: Sendable {
         configuration.audience = "chunkd-issuer"
         (configuration.secret, configuration.configMap) = ("chunkd/ca", "chunkd/ca")
         (configuration.nodeAccount, configuration.indexerAccount) = ("chunkd/agent", "chunkd/indexer")
+        configuration.holderDaemonSets = "store," + String(repeating: "a", count: 60)
         configuration.validity = validity
         configuration.environment = api.environment
         configuration.serviceAccountDirectory = api.directory.path
@@ -96,13 +97,16 @@ struct IssuerRig: Sendable {
     }
 
     /// Runs `body` while a client of `node` keeps `files` up to date.
-    func enroll(_ node: String, _ body: (Events) async throws -> Void) async throws {
+    func enroll(
+        _ node: String, pod: String = "pod-1", isHolder: Bool = false, _ body: (Events) async throws -> Void
+    ) async throws {
         let source: Enrollment.Source = Enrollment.Source(
             address: address, domain: domain,
-            tokenFile: try directory.write("token", api.token(account: "agent", node: node)), bundleFile: files.bundle)
+            tokenFile: try directory.write("token", api.token(account: "agent", node: node, pod: pod)),
+            bundleFile: files.bundle)
         let enrollment: Enrollment = Enrollment(
-            node: source.expectedName(of: .node), from: source, certificateFile: files.certificate, keyFile: files.key,
-            logger: Self.logger)
+            node: source.expectedName(of: .node), isHolder: isHolder, from: source,
+            certificateFile: files.certificate, keyFile: files.key, logger: Self.logger)
         let events: Events = Events()
         try await withThrowingTaskGroup(of: Void.self) { tasks in
             tasks.addTask { await enrollment.run(events.add) }

@@ -35,13 +35,13 @@ package final class TestAuthority: Sendable {
     /// Issues a node's certificate and returns the paths of its files. `into` is a directory below this one's.
     package func files(
         _ node: String, into: String? = nil, validity: DevelopmentAuthority.Validity = .days(5),
-        denied: [String]? = nil, force: Bool = false
+        denied: [String]? = nil, force: Bool = false, isHolder: Bool = false
     ) async throws -> IdentityFiles {
         let target = directory.path + "/" + (into ?? node)
         mkdir(target, 0o700)
         let (authority, name) = (authority, try Self.name(node))
         let made = try await blocking {
-            try authority.issue(name, validity: validity, output: target, force: force)
+            try authority.issue(name, isHolder: isHolder, validity: validity, output: target, force: force)
         }
         var files = IdentityFiles(bundle: authority.bundle, certificate: made.certificate, key: made.key)
         if let denied { files.denyList = try directory.write("\(node)-denied", denied.joined(separator: "\n")) }

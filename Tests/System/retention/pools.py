@@ -35,13 +35,15 @@ class Pools(Scene):
     def holders(self):
         return [node for node in self.nodes if "retain" in node.settings["cluster"]]
 
-    def add(self, programs=rig.PROGRAMS, **sections):
+    def add(self, programs=rig.PROGRAMS, is_certified=True, **sections):
         """`sections` are merged into the node's settings."""
         node = Node(self.fleet, f"node-{next(self.fleet.numbers)}", programs)
         if programs == rig.PROGRAMS:
             node.settings["hub"] = {"endpoint": self.hub.endpoint}
         for name, values in sections.items():
             node.settings[name] = node.settings.get(name, {}) | values
+        if is_certified and "retain" in node.settings["cluster"]:
+            node.certify_as_holder()
         node.configure()
         self.nodes.append(node)
         node.__enter__()

@@ -76,7 +76,6 @@ def test_model_larger_than_any_budget(pools):
 
 
 def test_gated_model(pools):
-    pools.fleet.cluster_settings["holders"] = "*"
     (stranger,), (reference, files) = pools.add_holders(1), publish(pools, 12, "gated")
     hub = {"tokenFile": pools.file("token", TOKEN)}
     worker = pools.add(hub=hub)

@@ -4,13 +4,13 @@ import pytest
 import rig
 from fleet.scene import MEBIBYTE, equal
 from fleet.test_access import forge
+from rig.memory_registry import LOGIN
 
 pytestmark = pytest.mark.long
 
 
 def test_private_image(pools):
     """Neither the pod's credentials nor those of another holder let a holder keep it."""
-    pools.fleet.cluster_settings["holders"] = "*"
     (stranger,), worker, image = pools.add_holders(1), pools.add(), pools.app("private/victim", 10)
     secret = image.layers[0]
     pools.run(worker, image)
@@ -34,9 +34,31 @@ def test_private_image(pools):
         pools.check_refused(tenant, pools.by_digest(image))
 
 
+def test_member_that_declares_a_budget(pools):
+    """Even with credentials, it learns nothing until it is certified."""
+    member, late = pools.add_holders(2, is_certified=False, registries=pools.login())
+    worker, image = pools.add(), pools.app("private/victim", 1)
+    pools.run(worker, image)
+    pools.await_state(image.manifest, 0, "unauthorized", worker)
+    late.certify_as_holder()
+    pools.await_state(image.manifest, 1, node=late)
+    equal(member.images(), {})
+    known = str(pools.view(member)) + (member.directory / "chunkd.log").read_text()
+    assert "victim" not in known and image.manifest not in known, known
+
+
+@pytest.mark.parametrize("has_secret", [False, True])
+def test_public_image_despite_credentials(pools, has_secret):
+    pools.add_holders(1, registries=pools.login())
+    worker, image = pools.add(), pools.app(mebibytes=4)
+    worker.containerd.cri("Image", "PullImage", image={"image": image.reference}, **({"auth": LOGIN} if has_secret else {}))
+    pools.await_state(image.manifest, 1)
+    pools.night()
+    pools.check_morning(image)
+
+
 def test_tenant_on_a_holder(pools):
     """The image has never run on the holder, so without retention its digests would give a tenant nothing there."""
-    pools.fleet.cluster_settings["holders"] = "*"
     (holder,), image = pools.add_holders(1, registries=pools.login()), pools.app("private/victim", 1)
     pools.run(pools.add(), image)
     pools.await_state(image.manifest, 1)

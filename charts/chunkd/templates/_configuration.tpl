@@ -107,9 +107,6 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- if eq .Values.zone.from "value" -}}
 {{- $_ := set $cluster "zone" (required "zone.value is empty, and zone.from is value" .Values.zone.value) -}}
 {{- end -}}
-{{- if or .Values.retain.size (get .Values "_hasHolders") -}}
-{{- $_ := set $cluster "holders" "*" -}}
-{{- end -}}
 {{- $needed := dict "metrics" (dict "address" "0.0.0.0:4711") "log" (dict "format" "json") "cluster" $cluster -}}
 {{- if eq $mode.certificates "issuer" -}}
 {{- $prefix := printf "%s/%s" .Release.Namespace (include "chunkd.fullname" .) -}}
@@ -179,6 +176,9 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- define "chunkd.issuerConfiguration" -}}
 {{- $all := fromYaml (include "chunkd.configuration" .) -}}
 {{- $_ := set $all "cluster" (pick $all.cluster "listen" "trustDomain") -}}
+{{- with include "chunkd.holderDaemonSets" . -}}
+{{- $_ := set $all "issuer" (merge ($all.issuer | default dict) (dict "holderDaemonSets" .)) -}}
+{{- end -}}
 {{- toYaml (pick $all "cluster" "issuer" "log" "metrics") -}}
 {{- end -}}
 

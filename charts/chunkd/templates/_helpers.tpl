@@ -103,6 +103,9 @@ volumeAttributes:
   csi.cert-manager.io/issuer-group: {{ .root.Values.certificates.certManager.issuer.group | quote }}
   # The driver knows the pod, not the node, so peers know the node by the pod's name.
   csi.cert-manager.io/uri-sans: {{ printf "spiffe://%s/chunkd/%s/${POD_NAME}" (include "chunkd.trustDomain" .root) .kind | quote }}
+  {{- if .isHolder }}
+  csi.cert-manager.io/dns-names: {{ include "chunkd.holderRole" . }}
+  {{- end }}
   csi.cert-manager.io/key-usages: "digital signature,server auth,client auth"
   csi.cert-manager.io/duration: {{ .root.Values.certificates.certManager.duration | quote }}
   csi.cert-manager.io/renew-before: {{ .root.Values.certificates.certManager.renewBefore | quote }}

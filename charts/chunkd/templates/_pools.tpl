@@ -75,7 +75,6 @@
 {{- $_ = set $values "containerd" (dict "register" false) -}}
 {{- $_ = set $values "mirrorOnly" true -}}
 {{- $_ = set $values "chunkd" (omit $values.chunkd "snapshotter" "preheat" "hub" "indexer") -}}
-{{- $_ = set $values "_hasHolders" (not (empty .root.Values.retain.size)) -}}
 {{- $_ = set . "root" (set (pick .root "Release" "Chart" "Capabilities" "Files") "Values" $values) -}}
 {{- end -}}
 

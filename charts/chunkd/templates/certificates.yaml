@@ -57,6 +57,12 @@ spec:
   spiffeIDTemplate: >-
     spiffe://{{ include "chunkd.trustDomain" . }}/chunkd/node/
     {{- "{{ if le (len .NodeMeta.Name) 63 }}{{ .NodeMeta.Name }}{{ else }}node.-{{ .NodeMeta.UID }}{{ end }}" }}
+  {{- with include "chunkd.holders" . }}
+  # A template must not give an empty name.
+  dnsNameTemplates:
+    - {{ printf `{{ if eq (index .PodMeta.Labels "chunkd.dev/nodes") %q }}%s{{ else }}member.chunkd.invalid{{ end }}`
+        (ternary "retain" "" (eq . "pool")) (include "chunkd.holderRole" .) | quote }}
+  {{- end }}
   podSelector:
     matchLabels: {{- include "chunkd.selectorLabels" . | nindent 6 }}
   namespaceSelector:

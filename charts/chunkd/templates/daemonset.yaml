@@ -4,6 +4,7 @@
 {{- $rules := include "chunkd.poolRules" (dict "root" .root "pool" $pool) | fromYamlArray }}
 {{- $placement := include "chunkd.placement" (set . "rules" $rules) }}
 {{- $retains := or (eq $pool "retain") (not (fromYaml (include "chunkd.pools" .root)).retain) }}
+{{- $isHolder := and $retains (ne $pool "mirror") (include "chunkd.holders" .root) }}
 {{- if eq $pool "mirror" }}{{ include "chunkd.enterMirrorPool" . }}{{ end }}
 {{- $isControlPlane := .isControlPlane }}
 {{- with .root }}
@@ -88,6 +89,9 @@ spec:
             - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: TRUST_DOMAIN, value: {{ include "chunkd.trustDomain" . | quote }}}
             - {name: DAYS, value: {{ .Values.certificates.generated.days | int64 | quote }}}
+            {{- if $isHolder }}
+            - {name: KIND, value: holder}
+            {{- end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.gate.resources | nindent 12 }}
           volumeMounts:
@@ -288,7 +292,7 @@ spec:
         {{- end }}
         {{- if eq $mode "certManager" }}
         - name: tls
-          csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node") | nindent 12 }}
+          csi: {{- include "chunkd.certManagerVolume" (dict "root" . "kind" "node" "isHolder" $isHolder) | nindent 12 }}
         {{- else if eq $mode "issuer" }}
         {{- include "chunkd.issuerVolumes" . | nindent 8 }}
         {{- else if ne $mode "none" }}

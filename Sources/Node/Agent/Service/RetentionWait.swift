@@ -37,7 +37,7 @@ struct RetentionWait {
         case .unauthorized:
             error(
                 .unauthorized, "the holders may not pull it",
-                "give them their own credentials, and name them in cluster.holders on all nodes")
+                "give them their own credentials, and on hosts a certificate from chunkctl pki issue --holder")
         case .noSpace: error(.noSpace, "the holders have no room for it", "raise cluster.retain, or add holders")
         case .noIndex where !hasIndexer: error(.conflict, "it has no lazy index", "set indexer.address")
         default: nil

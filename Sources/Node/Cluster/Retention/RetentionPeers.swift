@@ -3,9 +3,9 @@ import ChunkCore
 import Concurrency
 import FetchScheduling
 import Gossip
+import LinuxSystem
 import Logging
 import PeerNetwork
-import Settings
 import Synchronization
 
 /// What retention needs of the cluster: docs/internals/formats/holders.md. Thread-safe.
@@ -25,12 +25,19 @@ package final class RetentionPeers: RetentionHandler {
         self.client = client
     }
 
-    package var list: HolderList { view.holderList }
     package var now: Duration { view.now }
     package var own: NodeRecord { view.state.withLock { $0.membership.own } }
 
     /// The live holders, which may include this node.
-    package func holders() -> [NodeRecord] { view.findHolders() }
+    package func holders() -> [NodeRecord] { selection().members }
+
+    package func selection() -> HolderSelection { view.findHolders() }
+
+    /// False while this node has no certificate, so that a late one does not cost it its share.
+    package var lacksHolderRole: Bool {
+        let record: NodeRecord = own
+        return !record.proof.isEmpty && view.holderRoles.withLock { $0.expiry(in: record) } == nil
+    }
 
     package func retain(_ request: [UInt8], from peer: NodeName) async -> [UInt8]? {
         await handler.withLock { $0 }?(request, peer)
@@ -84,17 +91,20 @@ package final class RetentionPeers: RetentionHandler {
 }
 
 extension ClusterView {
-    /// The live members with a budget that `cluster.holders` admits. It updates `hasHolders`.
+    /// It updates `hasHolders`.
     @discardableResult
-    func findHolders() -> [NodeRecord] {
-        let found: [NodeRecord] = snapshot.membership.holders.filter { holderList.admits($0.name) }
-        hasHolders.store(!found.isEmpty, ordering: .relaxed)
+    func findHolders() -> HolderSelection {
+        let membership: Membership = snapshot.membership
+        let found: HolderSelection = holderRoles.withLock {
+            $0.select(from: membership.holders, own: membership.own, unixSeconds: Int64(WallClock.seconds))
+        }
+        hasHolders.store(!found.members.isEmpty, ordering: .relaxed)
         return found
     }
 
     /// Whether other holders have announced all of a blob between them.
     func isCompleteOnHolders(_ id: WireID) -> Bool {
-        let others: [NodeName] = findHolders().map(\.name).filter { $0 != own }
+        let others: [NodeName] = findHolders().members.map(\.name).filter { $0 != own }
         let parts: [Coverage] = state.withLock { state in
             others.compactMap { state.index.record(of: $0, about: id)?.coverage }
         }

@@ -6,7 +6,6 @@ import Gossip
 import LinuxSystem
 import Logging
 import PeerNetwork
-import Settings
 import Synchronization
 import Telemetry
 
@@ -21,7 +20,7 @@ final class ClusterView: Sendable {
     let nameConflicts: Mutex<NameConflicts> = Mutex(NameConflicts())
     let clockSteps: Mutex<ClockSteps> = Mutex(ClockSteps())
     let removed: Mutex<RemovedMembers> = Mutex(RemovedMembers())
-    let holderList: HolderList
+    let holderRoles = Mutex(HolderRoles())
     let hasHolders = Atomic(false)
     let metrics: AgentMetrics
     let clusterMetrics: ClusterMetrics
@@ -31,11 +30,7 @@ final class ClusterView: Sendable {
     /// them.
     private let refused = Mutex<(counts: [String: Int], logged: Duration?)>(([:], nil))
 
-    init(
-        _ record: NodeRecord, metrics: AgentMetrics, clusterMetrics: ClusterMetrics, logger: Logger,
-        holders: HolderList = HolderList()
-    ) {
-        holderList = holders
+    init(_ record: NodeRecord, metrics: AgentMetrics, clusterMetrics: ClusterMetrics, logger: Logger) {
         (self.metrics, self.clusterMetrics, self.logger) = (metrics, clusterMetrics, logger)
         name = Mutex(record.name)
         var configuration = MembershipConfiguration()

@@ -9,6 +9,7 @@ import Gossip
 import LinuxSystem
 import Logging
 import OCISpec
+import RegistryClient
 import RetentionPlan
 
 /// The images that were offered to this holder. It opens them, copies their traces, and keeps the ledger.
@@ -126,7 +127,7 @@ final class HeldImages {
     func update(hasRoom: Bool) async {
         guard table.isComplete else { return }
         for (image, entry) in entries where running[image] == nil {
-            // The ledger is from a time with `cluster.holders`.
+            // The node has lost the holder role.
             if entry.isVerified, access.isWithheld(image) { entries[image] = nil }
             if entry.obstacle == nil, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
             // A long pull provides its lower layers first.

@@ -60,9 +60,7 @@ final class Holder {
         self.peers = peers
         budget = settings.cluster.retainBytes
         images = HeldImages(
-            RetentionOpener(
-                opener: opener, challenge: challenge, allowsPrivateImages: settings.cluster.holders.allowsPrivateImages),
-            peers,
+            RetentionOpener(opener: opener, challenge: challenge), peers,
             path: settings.stateDirectory + "/agent/retention.json", hasIndexer: settings.indexer.address != nil)
     }
 
@@ -78,7 +76,7 @@ final class Holder {
             // The hash of a name would confirm a guess.
             for number in part.indices { part[number].layer.repository = 0 }
             reply.inventory = Data(Inventory(budget: all.budget, isDraining: all.isDraining, holdings: part).encoded)
-        } else if peers.list.admits(peer) {
+        } else if peers.holders().contains(where: { $0.name == peer }) {
             reply.inventory = Data(all.encoded)
         }
         return reply

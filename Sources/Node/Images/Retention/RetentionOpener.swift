@@ -12,9 +12,10 @@ import RegistryClient
 struct RetentionOpener {
     let opener: ImageOpener
     let challenge: OriginChallenge
-    let allowsPrivateImages: Bool
 
-    static var privateImage: RegistryError { RegistryError(.unauthorized, "private images need cluster.holders") }
+    private var allowsPrivateImages: Bool { opener.dependencies.cluster?.retention.lacksHolderRole == false }
+
+    static var privateImage: RegistryError { RegistryError(.unauthorized, "private images need the holder role") }
 
     /// Whether an open image must stay out of offers and inventories.
     func isWithheld(_ image: Digest) -> Bool {

@@ -22,14 +22,14 @@ package final class RetentionService {
 
     /// Nil without a budget.
     let holder: Holder?
-    /// Also nil if `cluster.holders` excludes this node.
-    private var admitted: Holder? { cluster.retention.list.admits(cluster.own) ? holder : nil }
+    /// Also nil if only other holders are certified.
+    private var admitted: Holder?
     private let cluster: ClusterNode
     private let used: UsedImages
     private let hasIndexer: Bool
     private var hasHolders: Bool = false
     private var offers: [Digest: RetentionOffer] = [:]
-    /// The private images that are not offered, for lack of `cluster.holders`.
+    /// The private images that are not offered, for lack of certified holders.
     private var withheld: Set<Digest> = []
     private var contacts: [NodeName: HolderContact] = [:]
     /// What this node has offered to itself, and when.
@@ -153,7 +153,9 @@ package final class RetentionService {
     }
 
     private func update() async {
-        let holders: [NodeRecord] = cluster.retention.holders()
+        let selection: HolderSelection = cluster.retention.selection()
+        let holders: [NodeRecord] = selection.members
+        admitted = selection.admitsOwn ? self.holder : nil
         hasHolders = !holders.isEmpty
         contacts = holders.filter { $0.name != cluster.own }.reduce(into: [:]) { all, record in
             all[record.name] =
@@ -163,7 +165,7 @@ package final class RetentionService {
         await used.update(retained: Set(statuses.filter { $1.reason == nil }.keys))
         let now: Duration = cluster.retention.now
         let holder: Holder? = admitted
-        let own: [Digest: RetentionOffer] = used.offers.filter { mayName($1) }
+        let own: [Digest: RetentionOffer] = used.offers.filter { selection.areCertified || isPublic($1) }
         withheld = Set(used.offers.keys).subtracting(own.keys)
         if let holder {
             let request: RetentionRequest = ownContact.request(
@@ -171,7 +173,8 @@ package final class RetentionService {
             ownContact.note(RetentionReply(), to: request, sentAt: now)
             for offer in request.offers { holder.images.take(offer, from: cluster.own) }
         }
-        let held: [Digest: RetentionOffer] = holder?.images.offers.filter { mayName($1) } ?? [:]
+        let held: [Digest: RetentionOffer] =
+            holder?.images.offers.filter { selection.areCertified || isPublic($1) } ?? [:]
         let newest: [RetentionOffer] = Self.newest(own.merging(held) { own, _ in own })
         offers = newest.reduce(into: [:]) { $0[$1.manifest] = $1 }
         await updateStatuses()
@@ -182,7 +185,9 @@ package final class RetentionService {
         let isBusy: Bool = waiters > 0 || statuses.values.contains { $0.reason == .copying }
         let interval: Duration =
             isBusy ? least : statuses.values.contains { $0.reason == .noIndex } ? max(least, .seconds(5)) : idle
-        for (name, contact) in contacts where !contact.isAsking {
+        // A concurrent update may have added contacts that must not see these offers.
+        for name in holders.map(\.name) {
+            guard let contact = contacts[name], !contact.isAsking else { continue }
             let request: RetentionRequest = contact.request(for: newest, wantsAllLayers: holder != nil, now: now)
             let isUrgent: Bool = !request.offers.isEmpty || contact.inventory == nil
             if let last = contact.askedAt, now < last + (isUrgent ? least : interval) { continue }
@@ -198,10 +203,9 @@ package final class RetentionService {
         }
     }
 
-    /// Without `cluster.holders`, an offer names only what the cluster view shows to every member.
-    private func mayName(_ offer: RetentionOffer) -> Bool {
-        cluster.retention.list.allowsPrivateImages
-            || cluster.images.publicRepository(of: offer.manifest).map { $0 == offer.repository } == true
+    /// Whether an offer names only what the cluster view shows to every member.
+    private func isPublic(_ offer: RetentionOffer) -> Bool {
+        cluster.images.publicRepository(of: offer.manifest).map { $0 == offer.repository } == true
     }
 
     private static func newest(_ offers: [Digest: RetentionOffer]) -> [RetentionOffer] {

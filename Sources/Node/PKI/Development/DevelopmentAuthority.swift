@@ -82,12 +82,13 @@ package struct DevelopmentAuthority: Sendable {
     }
 
     /// Issues `NAME.crt` and `NAME.key` for a node into `output`, by default the authority's directory. The name is
-    /// also a DNS name, so that curl(1) can check it. Peers look at the URI only.
+    /// also a DNS name, so that curl(1) can check it. Peers take the name from the URI.
     package func issue(
-        _ name: NodeName, validity: Validity, output: String? = nil, force: Bool = false
+        _ name: NodeName, isHolder: Bool = false, validity: Validity, output: String? = nil, force: Bool = false
     ) throws(PKIError) -> Files {
         try issue(
-            file: name.text, commonName: name.text, uris: [trustDomain.id(of: name)], dns: [name.text],
+            file: name.text, commonName: name.text, uris: [trustDomain.id(of: name)],
+            dns: [name.text] + (isHolder ? [HolderRole.dnsName] : []),
             usages: Self.bothSides, validity: validity, output: output, force: force)
     }
 

@@ -22,12 +22,15 @@ package struct JoinBundle: Codable, Equatable, Sendable {
 
     /// Issues an identity for a node. Its key is on disk only while this call runs.
     package init(
-        for name: NodeName, by authority: DevelopmentAuthority, validity: DevelopmentAuthority.Validity, seeds: [String]
+        for name: NodeName, by authority: DevelopmentAuthority, validity: DevelopmentAuthority.Validity,
+        seeds: [String],
+        isHolder: Bool = false
     ) throws {
         try Self.check(seeds)
         let staging: StagingDirectory = try StagingDirectory(in: authority.directory)
         defer { staging.remove() }
-        let files: DevelopmentAuthority.Files = try authority.issue(name, validity: validity, output: staging.path)
+        let files: DevelopmentAuthority.Files = try authority.issue(
+            name, isHolder: isHolder, validity: validity, output: staging.path)
         func text(_ path: String) throws -> String { PEM.text(of: try readProcFile(path)) }
         certificate = try text(files.certificate)
         key = try text(files.key)

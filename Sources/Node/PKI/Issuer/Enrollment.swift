@@ -75,11 +75,17 @@ package struct Enrollment: Sendable {
     private let certificateFile: String
     private let keyFile: String
     private let logger: Logger
+    private var isHolder: Bool = false
     private let jitter: Double = Double.random(in: 0..<1)
 
     /// For the certificate with which `name` talks to peers.
-    package init(node name: NodeName, from source: Source, certificateFile: String, keyFile: String, logger: Logger) {
+    /// - Parameter isHolder: whether to keep asking until the certificate has that role.
+    package init(
+        node name: NodeName, isHolder: Bool = false, from source: Source, certificateFile: String, keyFile: String,
+        logger: Logger
+    ) {
         self.init(.node, name, source, certificateFile, keyFile, logger)
+        self.isHolder = isHolder
     }
 
     /// For the certificate with which the indexer signs.
@@ -138,14 +144,19 @@ package struct Enrollment: Sendable {
         let stored: TrustBundle.Leaf? = try await files.runIfActive {
             try? verify(certificate: SmallFile.read(certificateFile), key: SmallFile.read(keyFile), bundle)
         }
-        if let stored, !isDue(stored) { return .current }
+        if let stored, !isDue(stored), stored.isHolder || !isHolder { return .current }
         let token: String = try await files.runIfActive { try BoundToken.read(source.tokenFile).text }
         let pair = try KeyPair()
         let certificate: [UInt8] = try await source.client.request(
             kind, for: pair, token: token, trusting: bundle,
             connectTimeout: isEager ? RenewalSchedule.eagerConnectTimeout : IssuerClient.connectTimeout)
         let key: [UInt8] = Array(pair.pem.utf8)
-        guard !isDue(try verify(certificate: certificate, key: key, bundle)) else {
+        let issued: TrustBundle.Leaf = try verify(certificate: certificate, key: key, bundle)
+        if let stored, !isDue(stored), !issued.isHolder {
+            throw IssuerError(
+                .forbidden, "the issuer does not certify this node as a holder: check issuer.holderDaemonSets")
+        }
+        guard !isDue(issued) else {
             throw IssuerError(
                 .unavailable, "a new certificate is already due for renewal: compare this clock with the issuer's")
         }

@@ -4,10 +4,14 @@ import ChunkCore
 struct IssuancePolicy: Sendable {
     private static let nodeNameKey: String = "authentication.kubernetes.io/node-name"
     private static let podUIDKey: String = "authentication.kubernetes.io/pod-uid"
+    private static let podNameKey: String = "authentication.kubernetes.io/pod-name"
+    /// Kubernetes names a pod by the beginning of `DAEMONSET-` and random characters.
+    private static let podNameLength: (base: Int, random: Int) = (58, 5)
 
     let audience: String
     let nodeAccount: ObjectName
     let indexerAccount: ObjectName?
+    var holderDaemonSets: [String] = []
 
     func name(for kind: CertificateKind, _ review: KubernetesAPI.Review, token: String) throws(IssuerError) -> NodeName
     {
@@ -33,6 +37,14 @@ struct IssuancePolicy: Sendable {
             throw IssuerError(.forbidden, "the token of \(user) is not bound to a pod: use a projected token")
         }
         return kind == .node ? IssuedNames.indexer(podUID: pod) : IssuedNames.signer
+    }
+
+    /// Whether an accepted token is that of a holder's pod. A kubelet cannot create pods with a service account.
+    func isHolder(_ review: KubernetesAPI.Review) -> Bool {
+        guard review.user?.username == nodeAccount.userName, let pod: String = Self.extra(Self.podNameKey, review)
+        else { return false }
+        let base: Substring = pod.dropLast(Self.podNameLength.random)
+        return holderDaemonSets.contains { "\($0)-".prefix(Self.podNameLength.base) == base }
     }
 
     private static func extra(_ key: String, _ review: KubernetesAPI.Review) -> String? {

@@ -20,6 +20,8 @@ package final class IssuerService: Sendable {
         package var configMap: String = ""
         package var nodeAccount: String = ""
         package var indexerAccount: String = ""
+        /// Comma-separated.
+        package var holderDaemonSets: String = ""
         package var validity: Duration = .seconds(86_400)
         package var environment: [String: String] = [:]
         package var serviceAccountDirectory: String = ""
@@ -58,7 +60,8 @@ package final class IssuerService: Sendable {
             audience: configuration.audience,
             nodeAccount: try ObjectName(configuration.nodeAccount, setting: "issuer.nodeAccount"),
             indexerAccount: configuration.indexerAccount.isEmpty
-                ? nil : try ObjectName(configuration.indexerAccount, setting: "issuer.indexerAccount"))
+                ? nil : try ObjectName(configuration.indexerAccount, setting: "issuer.indexerAccount"),
+            holderDaemonSets: configuration.holderDaemonSets.split { $0 == "," || $0 == " " }.map(String.init))
         guard policy.nodeAccount != policy.indexerAccount else {
             throw IssuerError(
                 .configuration, "issuer.indexerAccount must differ from issuer.nodeAccount: nodes must not sign indexes"
@@ -174,8 +177,8 @@ package final class IssuerService: Sendable {
         }
         let uri: String = kind.uri(of: name, in: configuration.domain)
         let certificate: String = try authority.issue(
-            kind == .node ? .peer : .signing, uri: uri, to: publicKey, now: Int64(WallClock.seconds),
-            seconds: configuration.validity.components.seconds)
+            kind == .indexer ? .signing : policy.isHolder(review) ? .holder : .peer, uri: uri, to: publicKey,
+            now: Int64(WallClock.seconds), seconds: configuration.validity.components.seconds)
         logger.info("certificate issued", metadata: ["uri": "\(uri)"])
         return certificate
     }

@@ -7,6 +7,7 @@ package struct TrustBundle: Sendable {
         /// The period in which the whole chain is valid, in seconds since 1970.
         package let notBefore: Int64
         package let notAfter: Int64
+        package let isHolder: Bool
     }
 
     package let certificates: [Certificate]
@@ -30,6 +31,7 @@ package struct TrustBundle: Sendable {
         guard let leaf: Certificate = chain.first else { throw IdentityError(.noCertificate, "no certificate") }
         let times: (notBefore: Int64, notAfter: Int64) = try store.verify(chain)
         guard !leaf.isAuthority else { throw IdentityError(.notALeaf, "the certificate is a CA certificate") }
-        return Leaf(uri: try leaf.uriName(), notBefore: times.notBefore, notAfter: times.notAfter)
+        return Leaf(
+            uri: try leaf.uriName(), notBefore: times.notBefore, notAfter: times.notAfter, isHolder: leaf.isHolder)
     }
 }

@@ -49,6 +49,9 @@ struct ClusterInitCommand: AsyncParsableCommand {
     @Option(help: "Days for which this host's certificate is valid.")
     var days: Int = 365
 
+    @Flag(help: "Certify the node as a holder, which may learn the names of private images to retain them.")
+    var holder: Bool = false
+
     @Flag(help: "Do not restart chunkd.")
     var noRestart: Bool = false
 
@@ -64,9 +67,9 @@ struct ClusterInitCommand: AsyncParsableCommand {
     func run() async throws {
         let host: HostMembership = try HostMembership(config: options.config)
         let node: NodeName? = try name.map { try parseNodeName($0) }
-        let result: MemberOutput = try await onPKIThread { [trustDomain, days, noRestart] in
+        let result: MemberOutput = try await onPKIThread { [trustDomain, days, holder, noRestart] in
             let report: CertificateReport = try host.found(
-                name: node, trustDomain: trustDomain.flatMap { TrustDomain($0) }, days: days)
+                name: node, trustDomain: trustDomain.flatMap { TrustDomain($0) }, days: days, isHolder: holder)
             return try MemberOutput(report, host, restarts: !noRestart)
         }
         try Console.show(result, as: options.output) {
@@ -97,6 +100,9 @@ struct ClusterInviteCommand: AsyncParsableCommand {
     @Option(help: ArgumentHelp("Member to join through; repeatable (default: this host).", valueName: "host[:port]"))
     var seed: [String] = []
 
+    @Flag(help: "Certify the node as a holder, which may learn the names of private images to retain them.")
+    var holder: Bool = false
+
     @Option(help: "Days for which the certificate is valid.")
     var days: Int = 365
 
@@ -107,7 +113,8 @@ struct ClusterInviteCommand: AsyncParsableCommand {
     func run() async throws {
         let host: HostMembership = try HostMembership(config: options.config)
         let node: NodeName = try parseNodeName(name)
-        let bundle: JoinBundle = try await onPKIThread { [seed, days] in try host.invite(node, seeds: seed, days: days)
+        let bundle: JoinBundle = try await onPKIThread { [seed, days, holder] in
+            try host.invite(node, seeds: seed, days: days, isHolder: holder)
         }
         let file: String = out ?? node.text + ".join"
         if file == "-" { return try Console.write(String(decoding: try bundle.encoded().dropLast(), as: UTF8.self)) }

@@ -31,7 +31,9 @@ struct HostMembership: Sendable {
     }
 
     /// Creates the CA unless it exists, and gives this host an identity. Running it again renews the certificate.
-    func found(name: NodeName?, trustDomain: TrustDomain?, days: Int) throws -> CertificateReport {
+    func found(
+        name: NodeName?, trustDomain: TrustDomain?, days: Int, isHolder: Bool = false
+    ) throws -> CertificateReport {
         let existing: DevelopmentAuthority? = hasAuthority ? try authority() : nil
         guard let domain = trustDomain ?? existing?.trustDomain ?? TrustDomain(settings.cluster.trustDomain),
             domain == existing?.trustDomain ?? domain
@@ -51,11 +53,11 @@ struct HostMembership: Sendable {
         try Self.makeDirectory(directory)
         let signer: DevelopmentAuthority =
             try existing ?? .create(directory: authorityDirectory, trustDomain: domain, validity: .days(3650))
-        return try join(try JoinBundle(for: node, by: signer, validity: .days(days), seeds: []))
+        return try join(try JoinBundle(for: node, by: signer, validity: .days(days), seeds: [], isHolder: isHolder))
     }
 
     /// Issues a bundle for another host. Without `seeds`, its seed is the address that this host advertises.
-    func invite(_ name: NodeName, seeds: [String], days: Int) throws -> JoinBundle {
+    func invite(_ name: NodeName, seeds: [String], days: Int, isHolder: Bool = false) throws -> JoinBundle {
         guard hasAuthority else {
             throw ToolError(
                 "no_authority", "this host has no CA in \(authorityDirectory)",
@@ -65,7 +67,8 @@ struct HostMembership: Sendable {
             throw ToolError("conflict", "\(name.text) is the name of this host", hint: "give each host its own name")
         }
         return try JoinBundle(
-            for: name, by: try authority(), validity: .days(days), seeds: seeds.isEmpty ? [try ownAddress()] : seeds)
+            for: name, by: try authority(), validity: .days(days), seeds: seeds.isEmpty ? [try ownAddress()] : seeds,
+            isHolder: isHolder)
     }
 
     /// Installs the identity of a bundle, and adds its settings to the configuration file.

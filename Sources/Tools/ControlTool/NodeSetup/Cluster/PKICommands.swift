@@ -90,6 +90,9 @@ struct PKIIssueCommand: AsyncParsableCommand {
     @Flag(help: "Issue an indexer certificate, which signs lazy indexes, instead of a node certificate.")
     var indexer = false
 
+    @Flag(help: "Certify the node as a holder, which may learn the names of private images to retain them.")
+    var holder: Bool = false
+
     @Option(help: "Trust domain, if the CA's certificate does not name one.")
     var trustDomain: String?
 
@@ -103,6 +106,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
 
     func validate() throws {
         try validateDays(days)
+        if holder, indexer { throw ValidationError("--holder and --indexer exclude each other") }
         guard name != "ca" else {
             throw ValidationError("NAME: ca.crt and ca.key are the files of the CA; choose another name")
         }
@@ -111,7 +115,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
     func run() async throws {
         let node: NodeName = try parseNodeName(name, label: "NAME")
         let domain: TrustDomain? = try trustDomain.map(parseTrustDomain)
-        let result = try await onPKIThread { [directory, days, force, out, isIndexer = indexer] in
+        let result = try await onPKIThread { [directory, days, force, out, holder, isIndexer = indexer] in
             let authority = try DevelopmentAuthority(directory: directory, trustDomain: domain)
             if let out, !Directory.exists(out) { try Directory.create(out, mode: 0o755) }
             let bundle = try readProcFile(authority.bundle)
@@ -126,7 +130,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
             let files =
                 isIndexer
                 ? try authority.issue(indexer: node, validity: .days(days), output: out, force: force)
-                : try authority.issue(node, validity: .days(days), output: out, force: force)
+                : try authority.issue(node, isHolder: holder, validity: .days(days), output: out, force: force)
             try copy?.write(bundle, mode: 0o644)
             let report = try CertificateReport.read(files.certificate, bundle: authority.bundle)[0]
             return PKIResult(certificate: files.certificate, key: files.key, report: report)

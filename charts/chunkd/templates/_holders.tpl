@@ -1,0 +1,26 @@
+{{/* Which agents are certified as holders: "pool" for those of retain.nodes, "all" but mirror-only ones, or none. */}}
+{{- define "chunkd.holders" -}}
+{{- if (fromYaml (include "chunkd.pools" .)).retain -}}
+pool
+{{- else if not .Values.mirrorOnly -}}
+{{- if regexMatch "[1-9]" (.Values.retain.size | default (dig "cluster" "retain" "" .Values.chunkd) | toString) }}all{{ end -}}
+{{- end -}}
+{{- end -}}
+
+{{- define "chunkd.holderDaemonSets" -}}
+{{- $name := include "chunkd.fullname" . -}}
+{{- get (dict "pool" (print $name "-retain") "all" (printf "%s,%s-control-plane" $name $name)) (include "chunkd.holders" .) -}}
+{{- end -}}
+
+{{/* See docs/internals/formats/identity.md, "Holders". */}}
+{{- define "chunkd.holderRole" -}}holder.chunkd.invalid{{- end -}}
+
+{{/* Whether a Node gets a holder's pod, in CEL. Argument: pools, and the variable that has the Node. */}}
+{{- define "chunkd.isHolderNode" -}}
+{{- $terms := list -}}
+{{- range $name, $nodes := .pools -}}
+{{- $label := printf "%s.metadata.?labels[?'%s']" $.node $nodes.key -}}
+{{- $terms = append $terms (printf "%s(%s.orValue('-') in %s)" (ternary "!" "" (eq $name "mirror")) $label (toJson $nodes.values)) -}}
+{{- end -}}
+{{- join " && " $terms -}}
+{{- end -}}
