@@ -52,7 +52,6 @@ import Testing
     }
 }
 
-/// Several agents in one cluster, each with a gate in memory, and one real registry.
 @Suite(.timeLimit(.minutes(5))) struct HolderTests {
     private struct Node {
         let gate: FakeGate
@@ -60,45 +59,27 @@ import Testing
         let retention: RetentionService
     }
 
-    private let origin: AgentFixture
-    private let image: TestImage
-    private let authority: TestAuthority
-    private let seed: UInt16
+    private let nodes: SeededCluster
+    private var origin: AgentFixture { nodes.origin }
+    private var image: TestImage { nodes.image }
 
-    init() async throws {
-        origin = try AgentFixture()
-        var random = SeededGenerator(seed: 70)
-        image = try await TestImage.push(
-            random.bytes(2 << 20), to: "\(origin.host)/test/app:1", compressed: false, chunkSize: 64 << 10,
-            host: origin.host)
-        authority = try await TestAuthority.make()
-        seed = try Ports.free()
-    }
+    init() async throws { nodes = try await SeededCluster(imageSeed: 70) }
 
     /// Runs an agent that downloads only what is read. Node 0 is the seed and a holder, and keeps its state.
     private func run(
         node number: Int, budget: UInt64 = 0, unshared: Bool = false, isPrivate: Bool = false, hasRole: Bool = false,
         _ body: (Node) async throws -> Void
     ) async throws {
-        let fixture = number == 0 ? origin : try AgentFixture()
-        fixture.gate.giveBlobFiles()
-        let files = try await authority.files("node-\(number)", force: true, isHolder: hasRole)
-        let port = number == 0 ? seed : try Ports.free()
-        var settings: AgentSettings = fixture.onlyWhatIsRead
-        settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
-        settings.cluster.advertise = "127.0.0.1:\(port)"
-        settings.cluster.seeds = "127.0.0.1:\(seed)"
-        settings.cluster.certFile = files.certificate
-        settings.cluster.keyFile = files.key
-        settings.cluster.caFile = files.bundle
-        settings.cluster.trustDomain = "\(authority.trustDomain)"
-        settings.cluster.retainBytes = budget
-        if isPrivate { settings.cluster.keyedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
-        if unshared { settings.cluster.unsharedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
-        try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
-            let cluster = try #require(agent.cluster)
-            try #require(await Wait.eventually(.seconds(60)) { number == 0 || !cluster.isAlone })
-            try await body(Node(gate: fixture.gate, agent: agent, retention: try #require(agent.images.retention)))
+        func configure(_ settings: inout AgentSettings) throws {
+            settings.cluster.retainBytes = budget
+            if isPrivate { settings.cluster.keyedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
+            if unshared { settings.cluster.unsharedImages = [try #require(RepositoryPattern("\(origin.host)/test/*"))] }
+        }
+        try await nodes.run(
+            node: number, without: AgentFixture.Download.allCases, hasBlobFiles: true, isHolder: hasRole, configure
+        ) { node in
+            let retention = try #require(node.agent.images.retention)
+            try await body(Node(gate: node.fixture.gate, agent: node.agent, retention: retention))
         }
     }
 

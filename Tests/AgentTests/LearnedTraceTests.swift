@@ -19,54 +19,14 @@ import Testing
 @testable import Cluster
 @testable import Images
 
-/// Several agents in one cluster, each with a gate in memory, and one real registry.
 @Suite(.serialized, .timeLimit(.minutes(5))) struct LearnedTraceTests {
-    private struct Node {
-        let fixture: AgentFixture
-        let settings: AgentSettings
-        let agent: AgentRuntime
-        let cluster: ClusterNode
-    }
+    private typealias Node = SeededCluster.Node
 
-    private let origin: AgentFixture
-    private let image: TestImage
-    private let authority: TestAuthority
-    private let seed: UInt16
+    private let nodes: SeededCluster
+    private var origin: AgentFixture { nodes.origin }
+    private var image: TestImage { nodes.image }
 
-    init() async throws {
-        origin = try AgentFixture()
-        var random = SeededGenerator(seed: 9)
-        image = try await TestImage.push(
-            random.bytes(2 << 20), to: "\(origin.host)/test/app:1", compressed: false, chunkSize: 64 << 10,
-            host: origin.host)
-        authority = try await TestAuthority.make()
-        seed = try Ports.free()
-    }
-
-    /// Runs an agent during `body`. Node 0 is the seed, and keeps its state from one run to the next.
-    private func run(
-        node number: Int, without downloads: [AgentFixture.Download] = [],
-        _ change: (inout AgentSettings) -> Void = { _ in }, _ body: (Node) async throws -> Void
-    ) async throws {
-        let fixture = number == 0 ? origin : try AgentFixture()
-        let files = try await authority.files("node-\(number)", force: true)
-        let port = number == 0 ? seed : try Ports.free()
-        let settings = fixture.settings(without: downloads) { settings in
-            settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
-            settings.cluster.advertise = "127.0.0.1:\(port)"
-            settings.cluster.seeds = "127.0.0.1:\(seed)"
-            settings.cluster.certFile = files.certificate
-            settings.cluster.keyFile = files.key
-            settings.cluster.caFile = files.bundle
-            settings.cluster.trustDomain = "\(authority.trustDomain)"
-            change(&settings)
-        }
-        try await fixture.run(settings, others: number == 0 ? [] : [origin.host]) { agent in
-            let cluster = try #require(agent.cluster)
-            try #require(await Wait.eventually(.seconds(60)) { number == 0 || !cluster.isAlone })
-            try await body(Node(fixture: fixture, settings: settings, agent: agent, cluster: cluster))
-        }
-    }
+    init() async throws { nodes = try await SeededCluster(imageSeed: 9) }
 
     /// Mounts the image, and returns the outcome of its trace lookup and replay.
     @discardableResult
@@ -152,9 +112,9 @@ import Testing
     }
 
     @Test func aLaterNodeFetchesWhatTheFirstReadAndPassesItOnWithItsOwnReads() async throws {
-        try await run(node: 0) { first in
+        try await nodes.run(node: 0) { first in
             try await learn([20..<23, 3..<4, 9..<11], on: first)
-            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
+            try await nodes.run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
                 #expect(second.fixture.gate.resident(image.blob) == 6)
                 try await waitUntil(second, offers: [20..<23, 3..<4, 9..<11])
@@ -168,7 +128,7 @@ import Testing
                 try await remove(from: first)
                 #expect(stored(on: first) == nil && metadata(on: first) == nil)
                 #expect(first.agent.metrics.events.events(after: 0).events.contains { $0.kind == .traceRecorded })
-                try await run(node: 2, without: [.hydration]) { third in
+                try await nodes.run(node: 2, without: [.hydration]) { third in
                     try await mount(on: third) { $0 == .learned }
                     #expect(third.fixture.gate.resident(image.blob) == 7)
                 }
@@ -177,10 +137,10 @@ import Testing
     }
 
     @Test func aRestartedAgentOffersItsTraceAndASecondMountExtendsIt() async throws {
-        try await run(node: 0) { try await learn([7..<9, 1..<2], on: $0) }
-        try await run(node: 0) { first in
+        try await nodes.run(node: 0) { try await learn([7..<9, 1..<2], on: $0) }
+        try await nodes.run(node: 0) { first in
             try await waitUntil(first, offers: [7..<9, 1..<2])
-            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
+            try await nodes.run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 try await mount(on: second) { $0 == .learned }
                 #expect(second.fixture.gate.resident(image.blob) == 3)
             }
@@ -193,7 +153,7 @@ import Testing
     }
 
     @Test func learningDoesNotHoldBackHydration() async throws {
-        try await run(node: 0) {
+        try await nodes.run(node: 0) {
             $0.hydrate.delay = .seconds(3600)
         } _: { node in
             try await learn([4..<5], on: node)
@@ -209,13 +169,13 @@ import Testing
     }
 
     @Test func aPublishedTraceWins() async throws {
-        try await run(node: 0) { first in
+        try await nodes.run(node: 0) { first in
             let (reference, learned) = (try Reference(image.reference), try trace([0..<10]))
             _ = try await first.agent.registry.attach(
                 try trace([20..<22]), artifactType: AccessTrace.mediaType, annotations: [:],
                 to: try await first.agent.registry.resolve(reference), in: reference)
             try await offer(on: first) { learned }
-            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
+            try await nodes.run(node: 1, without: [.hydration, .adaptiveReadAhead]) { second in
                 let outcome = try await mount(on: second)
                 #expect(outcome == .replayed)
                 #expect(second.fixture.gate.resident(image.blob) == 2)
@@ -233,14 +193,14 @@ import Testing
             try trace([0..<4]) + Array(repeating: UInt8(ascii: "\n"), count: LearnedTrace.maxBytes),
         ]
         let offered = Monitor((document: [UInt8](), requests: 0))
-        try await run(node: 0) { hostile in
+        try await nodes.run(node: 0) { hostile in
             try await offer(on: hostile) {
                 offered.update { offered in
                     offered.requests += 1
                     return offered.document
                 }
             }
-            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { node in
+            try await nodes.run(node: 1, without: [.hydration, .adaptiveReadAhead]) { node in
                 for document in documents {
                     offered.update { $0 = (document, 0) }
                     try await mount(on: node) { outcome in
@@ -257,10 +217,10 @@ import Testing
 
     @Test func aMisleadingTraceChangesNoByteAndItsOrderIsNotPassedOn() async throws {
         let backwards = (0..<image.chunkCount).reversed().map { $0..<$0 + 1 }
-        try await run(node: 0) { hostile in
+        try await nodes.run(node: 0) { hostile in
             let document = try trace(backwards)
             try await offer(on: hostile) { document }
-            try await run(node: 1) { node in
+            try await nodes.run(node: 1) { node in
                 try await mount(on: node) { $0 == .learned }
                 await read([0..<4], on: node)
                 try await waitUntil(node, offers: [0..<4] + backwards.dropLast(4))
@@ -273,7 +233,7 @@ import Testing
         let (released, release) = AsyncStream.makeStream(of: Void.self)
         defer { release.finish() }
         let silence = Task { for await _ in released {} }
-        try await run(node: 0) { hostile in
+        try await nodes.run(node: 0) { hostile in
             let reference = try Reference(image.reference)
             let manifest = try await hostile.agent.registry.imageManifest(reference, platform: .current)
             hostile.cluster.metadata.shareMetadata(
@@ -283,7 +243,7 @@ import Testing
                 return nil
             }
             hostile.cluster.metadata.settle(.learnedTrace, of: image.manifest, isHere: true)
-            try await run(node: 1) { node in
+            try await nodes.run(node: 1) { node in
                 _ = try await node.agent.service.mount(MountRequest(reference: image.reference))
                 await read([6..<8], on: node)
                 try await waitUntil(node, offers: [6..<8])
@@ -293,7 +253,7 @@ import Testing
     }
 
     @Test func onlyANodeWithTheManifestGetsTheTraceAndOnlyWhileTheImageIsHere() async throws {
-        try await run(node: 0) { node in
+        try await nodes.run(node: 0) { node in
             try await learn([1..<2], on: node)
             let shared = try #require(metadata(on: node))
             let number = MetadataDocument.learnedTrace.rawValue
@@ -312,7 +272,7 @@ import Testing
             image.raw, to: "\(origin.host)/test/secret:1", compressed: false, chunkSize: image.chunkSize, bootstrap: 8,
             host: origin.host)
         let pattern = try #require(RepositoryPattern("\(origin.host)/test/secret"))
-        try await run(node: 0) {
+        try await nodes.run(node: 0) {
             if isUnshared { $0.cluster.unsharedImages = [pattern] } else { $0.cluster.keyedImages = [pattern] }
         } _: { node in
             try await learn([1..<2], on: node)
@@ -326,9 +286,9 @@ import Testing
     @Test(arguments: ["learn", "replay", "unshared"])
     func nothingIsRecordedOrRequestedWhenItIsOff(setting: String) async throws {
         let unshared = try #require(RepositoryPattern("\(origin.host)/test/app"))
-        try await run(node: 0) { first in
+        try await nodes.run(node: 0) { first in
             try await learn([10..<14], on: first)
-            try await run(node: 1, without: [.hydration, .adaptiveReadAhead]) { settings in
+            try await nodes.run(node: 1, without: [.hydration, .adaptiveReadAhead]) { settings in
                 switch setting {
                 case "learn": settings.trace.learn = false
                 case "replay": settings.trace.replay = false
@@ -349,7 +309,7 @@ import Testing
     }
 
     @Test func aReloadStopsServingAtOnce() async throws {
-        try await run(node: 0) { node in
+        try await nodes.run(node: 0) { node in
             try await learn([1..<2], on: node)
             let shared = try #require(metadata(on: node))
             #expect(try await isServed(by: node, shared))
