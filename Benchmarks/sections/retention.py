@@ -92,8 +92,6 @@ def read_model(bench: Bench, holders: int) -> Run:
         testbed.await_members(reader, holders + 1)
         for node in range(1, holders + 1):
             testbed.limit_link(node, "200mbit")
-        # A reader would turn to a faster Hub.
-        testbed.shell("limit_link chunkd-reg 1mbit")
         usage.prepare([], 2 * size)
         usage.back_large_pages(2 * size)
         start = time.monotonic()
