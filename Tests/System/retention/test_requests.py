@@ -1,9 +1,12 @@
 """`chunkctl retain`, and preheat entries with `retain`."""
 
+import http.client
 import json
+from contextlib import closing
 from pathlib import Path
 
 import pytest
+import rig
 from fleet.scene import MEBIBYTE, equal, without_indexer
 from models.support import SAMPLES, TOKEN, WEIGHTS, expect_files
 
@@ -64,6 +67,10 @@ def check_model(pools, reference, files, **sections):
     node.text("mount", reference, target)
     assert (stored := pools.stored(node)) < 4 * MEBIBYTE, f"the mount has waited for {stored} bytes"
     expect_files(Path(f"{node.containerd.root}{target}"), files)
+    check_sent_once(pools, files)
+
+
+def check_sent_once(pools, files):
     excess = sum(entry["bytes"] for entry in pools.hub.log if entry.get("file") == WEIGHTS) - len(files[WEIGHTS])
     assert excess <= (len(pools.nodes) + 2) * SAMPLES, f"the Hub has sent {excess} bytes too many"
 
@@ -73,6 +80,25 @@ def test_model_larger_than_any_budget(pools):
     equal(pools.retain(pools.add(), reference)["retention"]["copies"], 2)
     pools.night(holders[0])
     check_model(pools, reference, files)
+
+
+def test_file_of_the_hub_service(pools):
+    holders, (_, files) = pools.add_holders(4, "56MiB"), publish(pools, 64, "public")
+
+    def download():
+        port = rig.free_port()
+        node = pools.add(hub={"listen": f"127.0.0.1:{port}"})
+        rig.until(PATIENCE, "the service listens", lambda: rig.accepts(port))
+        with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=PATIENCE)) as connection:
+            connection.request("GET", f"/test/model/resolve/main/{WEIGHTS}")
+            is_right = connection.getresponse().read() == files[WEIGHTS]
+        assert is_right, "the service sent wrong bytes"
+        return node
+
+    pools.drain(download())
+    pools.night(holders[0])
+    download()
+    check_sent_once(pools, files)
 
 
 def test_gated_model(pools):

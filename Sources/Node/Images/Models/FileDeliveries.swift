@@ -1,5 +1,6 @@
 import Catalogue
 import ChunkCore
+import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
@@ -65,6 +66,8 @@ package final class FileDeliveries: Sendable {
         )
         .load(raw)
         manifest.request.isStreamed = true
+        // A whole file needs an index only to be spread over holders.
+        manifest.request.usesIndexes = opener.dependencies.cluster?.retention.holders().isEmpty == false
         guard let file: FileList.File = manifest.image.files.first else {
             throw AgentError(.image, "\(reference) has no file")
         }
@@ -84,7 +87,8 @@ package final class FileDeliveries: Sendable {
         let task: Task<Void, Never> = Task { [self] in
             do {
                 try await opener.locks.holding(model.key.image) { [self] in
-                    reader.settle(.success(try await bring(model, range)))
+                    let file: StoredFile = try await bring(model, range)
+                    try await reservingSpace(for: model) { reader.settle(.success(file)) }
                     while true { try await Task.sleep(for: .seconds(3600)) }
                 }
             } catch {
@@ -119,6 +123,29 @@ package final class FileDeliveries: Sendable {
         let blob = StoredFile.Blob(handle: handle, connection: connection, key: blobKey)
         return try await StoredFile(
             model.content, blob, for: range, opener.dependencies, work: work, relay: model.relay, grant: model.grant)
+    }
+
+    /// A file with an index arrives while it is read. This counts it in the disk budget until it is complete.
+    private func reservingSpace(for model: Model, then deliver: () -> Void) async throws {
+        func absentBytes() async -> UInt64 {
+            let found: GateClient.Opened? = await toleratingAbsence("cannot measure a stored file") {
+                try await opener.dependencies.gate.find(model.key.image)
+            }
+            return found?.info.blobs.first.map { $0.rawSize - min($0.rawSize, $0.residentBytes) } ?? 0
+        }
+        let total: UInt64 = model.manifest.request.usesIndexes ? await absentBytes() : 0
+        guard total > 0 else { return deliver() }
+        let budget: SpaceBudget = opener.space.downloads
+        let download: UInt64 = try await opener.space.beginDownload(
+            ofFiles: [model.content.layerID: total], isOptional: true, isPreheat: false)
+        defer { budget.end(download) }
+        deliver()
+        var left: UInt64 = total
+        while left > 0 {
+            try await Task.sleep(for: .seconds(1))
+            left = min(total, await absentBytes())
+            budget.note(download, done: total - left, of: total)
+        }
     }
 
     private static func isLackOfSpace(_ error: any Error) -> Bool {

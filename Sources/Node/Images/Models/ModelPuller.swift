@@ -82,7 +82,7 @@ struct ModelPuller {
             try await files.pull(
                 all.filter { $0.file.data != nil }, from: images.puller.source(origin, for: requested, peers: nil))
         }
-        if !manifest.request.isStreamed { manifest = try await indexed(manifest, all) }
+        if manifest.request.usesIndexes { manifest = try await indexed(manifest, all) }
         let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
         if manifest.request.isRetention, !needed.isEmpty || !manifest.missingLayers.isEmpty {
             throw PullRequest.NotLazy()

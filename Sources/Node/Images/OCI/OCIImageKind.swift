@@ -44,7 +44,7 @@ struct OCIImageKind: ImageKind {
     /// `blobs` has announced its metadata.
     func offerToPeers() {
         Task { await puller.shareLayers(of: manifest) }
-        guard manifest.isModel, !manifest.request.isStreamed else { return }
+        guard manifest.isModel, manifest.request.usesIndexes else { return }
         Task { await puller.offerToIndexer(manifest) }
         Task {
             await dependencies.registry(for: manifest).offerSmallFiles(of: manifest.reference, manifest: manifest.bytes)

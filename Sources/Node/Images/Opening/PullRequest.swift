@@ -26,8 +26,10 @@ package struct PullRequest: Sendable {
     var scope: [Digest]?
     /// In a pull for containers, the number of the lowest layers that containerd has already. Otherwise nil.
     var inheritedLayers: Int?
-    /// Whether a model's files are needed whole and in order, so that an index is of no use.
+    /// Whether a model's files are needed whole and in order.
     var isStreamed: Bool = false
+    /// Whether the indexes of a model's files are looked for, and requested after a download.
+    var usesIndexes: Bool = true
     /// Whether it only takes over an image that an earlier process opened.
     var isRestored: Bool = false
     /// Whether a holder makes it. It then fails with `NotLazy` instead of downloading a layer or a file.
