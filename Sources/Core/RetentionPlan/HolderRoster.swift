@@ -39,6 +39,7 @@ struct HolderRoster: Sendable {
     private let limits: RetentionLimits
     private let startedAt: Duration
     private var table: [NodeName: Peer] = [:]
+    private var replacedAt: Duration?
 
     init(limits: RetentionLimits, now: Duration) {
         self.limits = limits
@@ -50,6 +51,9 @@ struct HolderRoster: Sendable {
 
     /// Whether there may be holders in their grace period that this process has never seen.
     func isStarting(now: Duration) -> Bool { now - startedAt < limits.grace }
+
+    /// Whether a holder was lately replaced without a drain, so that the next may follow soon.
+    func isReplacing(now: Duration) -> Bool { replacedAt.map { now - $0 < limits.grace } == true }
 
     func isHeld(_ id: WireID) -> Bool { table.values.contains { $0.inventory?[id]?.held.isEmpty == false } }
 
@@ -63,6 +67,7 @@ struct HolderRoster: Sendable {
                 let replaced = peers.filter({ !$0.isMember }).min(by: { $0.heardAt < $1.heardAt })
             {
                 table[replaced.holder.name] = nil
+                if replaced.inventory?.isDraining != true { replacedAt = now }
             }
             table[member.name, default: Peer(holder: member, heardAt: now)].holder = member
         }

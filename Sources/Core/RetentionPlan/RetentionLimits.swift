@@ -9,6 +9,8 @@ package struct RetentionLimits: Equatable, Sendable {
     package var inventoryLifetime = Duration.seconds(45)
     /// The rate at which a holder downloads segments that another holder has: a quarter of 1 Gbit/s.
     package var repairBytesPerSecond = 32 << 20
+    /// Repairs are so many times faster while holders are being replaced.
+    static let replacementSpeedup = 4
 
     package init() {}
 }

@@ -47,14 +47,18 @@ package struct RetentionPlanner: Sendable {
     /// Charges a repair, and returns how long to wait before it.
     package mutating func repairDelay(bytes: Int, now: Duration) -> Duration {
         repairs.fill(now: now)
-        defer { repairs.take(bytes) }
+        // A holder that has just started may be the replacement, and has the most room.
+        let isUrgent = roster.isReplacing(now: now) || roster.isStarting(now: now)
+        defer { repairs.take(isUrgent ? bytes / RetentionLimits.replacementSpeedup : bytes) }
         return repairs.mayTake ? .zero : repairs.readyAt - now
     }
 
     /// Compares the holdings with the placement. `budget` is the number of bytes that segments may take now. `images`
-    /// names layers that can only be deleted together.
+    /// names layers that can only be deleted together. The holder wants to delete the layers in `recopied` together and
+    /// copy its share again, so one other copy makes them surplus.
     package mutating func plan(
-        holdings: [Holding], images: [[WireID]] = [], budget: UInt64, isDraining: Bool = false, now: Duration
+        holdings: [Holding], images: [[WireID]] = [], recopied: Set<WireID> = [], budget: UInt64,
+        isDraining: Bool = false, now: Duration
     ) -> RetentionActions {
         roster.advance(to: now)
         let listed = Inventory(budget: budget, isDraining: isDraining, holdings: holdings)
@@ -66,7 +70,7 @@ package struct RetentionPlanner: Sendable {
         let isInformed = view.isComplete || !roster.isStarting(now: now)
 
         var actions = RetentionActions(isHandedOver: isDraining && isInformed)
-        actions.surplus = confirmSurplus(placement, view, images: images, now: now)
+        actions.surplus = confirmSurplus(placement, view, images: images, recopied: recopied, now: now)
         actions.evict = holdings.filter { !$0.held.isEmpty && listed[$0.layer.id]?.isRefused != false }.map(\.layer.id)
         var next = listed.holdings.filter(\.isRefused).map { Holding(layer: $0.layer, isRefused: true) }
         var used: UInt64 = 0
@@ -130,16 +134,21 @@ package struct RetentionPlanner: Sendable {
     /// Of holders that would rely on each other, the later to publish sees the intention of the earlier, and does not
     /// count its copy. If they publish at once, those with lower names withdraw.
     private mutating func confirmSurplus(
-        _ placement: Placement, _ view: HolderView, images: [[WireID]], now: Duration
+        _ placement: Placement, _ view: HolderView, images: [[WireID]], recopied: Set<WireID>, now: Duration
     ) -> Set<WireID> {
         let held = placement.candidates.filter { !$0.held[view.own].isEmpty }
         func keeps(_ holder: Int, _ id: WireID) -> Bool { view.holders[holder].inventory?[id]?.isSurplus == false }
+        func copies(_ id: WireID) -> Int { recopied.contains(id) ? 1 : 2 }
         var needed: Set<WireID> = []
         for candidate in held {
             let id = candidate.layer.id
-            if !view.isCovered(candidate, copies: 2, by: { $0 < view.own || keeps($0, id) }) { needed.insert(id) }
+            if !view.isCovered(candidate, copies: copies(id), by: { $0 < view.own || keeps($0, id) }) {
+                needed.insert(id)
+            }
         }
+        let mayRecopy = needed.isDisjoint(with: recopied)
         needed.formUnion(images.filter { $0.contains(where: needed.contains) }.joined())
+        if mayRecopy { needed.subtract(recopied) } else { needed.formUnion(recopied) }
         let published = surplusSince
         surplusSince = [:]
         var confirmed: Set<WireID> = []
@@ -147,7 +156,9 @@ package struct RetentionPlanner: Sendable {
             let id = candidate.layer.id
             let since = published[id] ?? now
             surplusSince[id] = since
-            let isConfirmed = view.isCovered(candidate, copies: 2) { view.holders[$0].heardAt > since && keeps($0, id) }
+            let isConfirmed = view.isCovered(candidate, copies: copies(id)) {
+                view.holders[$0].heardAt > since && keeps($0, id)
+            }
             if isConfirmed { confirmed.insert(id) }
         }
         return confirmed

@@ -145,6 +145,16 @@ extension RetentionCluster {
         #expect(cluster.storedBytes == 2 * cluster.status(layers).bytes)
     }
 
+    @Test(arguments: 1...3 as ClosedRange<UInt64>) func holdersTakeTurnsToCopyTheirSharesAgain(seed: UInt64) {
+        var cluster = RetentionCluster([4, 4, 4, 4], seed: seed)
+        let layers = cluster.fill(2)
+        cluster.removeWorkers()
+        cluster.loss = 0.2
+        for index in 0..<4 { cluster.nodes[index].recopied = Set(layers.map(\.id)) }
+        cluster.run(seconds: 600)
+        #expect(cluster.nodes.allSatisfy { $0.recopied.isEmpty } && cluster.status(layers).copies == 2)
+    }
+
     @Test func theOnlyHolderHandsOverToItsSuccessor() {
         var cluster = RetentionCluster([4])
         let layers = cluster.fill(2)

@@ -65,6 +65,48 @@ def test_all_holders_are_replaced(pools, image):
     pools.check_morning(image)
 
 
+@pytest.mark.parametrize("budget", [1024, 56])
+def test_share_outlasts_containerds_removal(pools, budget):
+    """Every holder has run the image, and removes it at once. The smaller budget fits only a share."""
+    holders, image = pools.add_holders(4, f"{budget}MiB"), pools.app(mebibytes=64)
+    pools.run(holders[0], image)
+    holders[0].await_attestations(image)
+    for holder in holders[1:]:
+        pools.run(holder, image)
+    pools.await_state(image.manifest)
+    pools.registry.sent.clear()
+    for holder in holders:
+        holder.containerd.remove_all()
+    time.sleep(SETTLING)
+    eventually("the shares fit", lambda: shares(pools), lambda found: max(found.values()) <= budget * MEBIBYTE, 3 * PATIENCE)
+    time.sleep(SETTLING)
+    pools.await_state(image.manifest)
+    pools.check_not_downloaded(*image.layers, nodes=2 * len(holders))
+    pools.night(holders[0])
+    pools.check_morning(image)
+
+
+def test_loss_of_a_zone(pools):
+    """Without regard to zones, the one holder that stays would have half of the segments."""
+    *lost, _ = (pools.add(cluster={"retain": "1GiB", "zone": zone}) for zone in "aaab")
+    image = pools.app(mebibytes=64)
+    pools.retain(pools.add(), image.reference)
+    pools.night(*lost)
+    pools.check_morning(image)
+
+
+def test_flood_spares_a_shared_layer(pools):
+    """The base was last used by the flood's oldest build."""
+    _, worker, base = pools.add_holders(1, "64MiB"), pools.add(), pools.layer(12 * MEBIBYTE)
+    quiet = pools.image("quiet", base, pools.layer())
+    builds = [pools.image("busy", layer) for layer in (base, *(pools.layer(12 * MEBIBYTE) for _ in range(5)))]
+    for each in (quiet, *builds):
+        pools.retain(worker, each.reference)
+        time.sleep(1)
+    pools.night()
+    pools.check_morning(quiet)
+
+
 def test_flood_of_builds(pools):
     """The budget fits four of these images. The oldest of all stays, since it is the only one of its repository."""
     (holder,), worker = pools.add_holders(1, "64MiB"), pools.add()

@@ -102,6 +102,7 @@ package struct Evictor {
                     .notFound, "the catalogue does not have image \(digest): mount it by its reference first")
             }
         }
+        if isPinned { table.retained.remove(digest) }
         await kept.tell()
         dependencies.logger.info(
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
@@ -219,11 +220,15 @@ package struct Evictor {
         }
     }
 
-    /// Unmounts and removes an image, unless it is in use, pinned, preheated or being fetched. Returns the bytes freed,
-    /// or nil if the image stays.
+    /// Unmounts and removes an image, unless it is in use, pinned, preheated, retained or being fetched. Returns the
+    /// bytes freed, or nil if the image stays.
     func removeIfUnused(_ digest: Digest) async throws -> UInt64? {
         if preheat.images.contains(digest) { return nil }
         guard locks.held[digest] == nil, try await dependencies.catalogue.image(digest)?.isPinned != true else {
+            return nil
+        }
+        if table.withShare.contains(digest) {
+            if !table.isMounted(digest) { table.retained.insert(digest) }
             return nil
         }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError

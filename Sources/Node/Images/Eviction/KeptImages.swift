@@ -40,7 +40,7 @@ package final class KeptImages {
         }
         guard let pinned, let gate = dependencies.gate.current else { return }
         let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
-        let images: Set<Digest> = preheat.images.union(pinned).union(fetched)
+        let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(table.withShare)
         guard told?.connection != gate.number || told?.images != images else { return }
         // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
         do { try await dependencies.gate.keepImages(images) } catch {

@@ -35,6 +35,8 @@ final class HeldImages {
         fileprivate var retryAt: ContinuousClock.Instant = .now
         /// A peer with a longer trace, and the attempts that are left.
         fileprivate var trace: (peer: NodeName, chunks: Int, attempts: Int)?
+        /// A holder from which the trace can be copied again.
+        fileprivate var traceHolder: NodeName?
         /// Kept while its index is awaited, so that the registry is asked once.
         fileprivate var resolved: ResolvedManifest?
     }
@@ -66,6 +68,7 @@ final class HeldImages {
     private let path: String
     private let indexAttempts: Int
     private var saved = Ledger()
+    private var hasRoom: Bool = false
     private var opening: [Digest: [BlobKey]] = [:]
     private var running: [Digest: Task<Void, Never>] = [:]
     private var opener: ImageOpener { access.opener }
@@ -89,7 +92,7 @@ final class HeldImages {
     // MARK: - Offers
 
     func take(_ offer: RetentionOffer, from peer: NodeName) {
-        guard let repository = offer.repository, entries[offer.manifest] != nil || entries.count < 2 * Self.maxImages
+        guard let repository = offer.repository, entries[offer.manifest] != nil || entries.count < 3 * Self.maxImages
         else { return }
         var fresh = Entry(
             offer: RetentionOffer(
@@ -119,6 +122,7 @@ final class HeldImages {
         if offer.traceChunks > max(entry.offer.traceChunks, entry.trace?.chunks ?? 0) {
             entry.trace = (peer, offer.traceChunks, Self.traceAttempts)
         }
+        if offer.residentChunks == 0, offer.traceChunks > 0, peer != peers.own.name { entry.traceHolder = peer }
         entries[offer.manifest] = entry
         changes.wake()
     }
@@ -126,27 +130,42 @@ final class HeldImages {
     /// Follows the gate's images, keeps the limits, and begins the attempts that are due.
     func update(hasRoom: Bool) async {
         guard table.isComplete else { return }
+        self.hasRoom = hasRoom
         for (image, entry) in entries where running[image] == nil {
             // The node has lost the holder role.
             if entry.isVerified, access.isWithheld(image) { entries[image] = nil }
             if entry.obstacle == nil, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
-            // A long pull provides its lower layers first.
-            if entry.obstacle == nil, let keys = table.states[image]?.keys, !keys.isEmpty,
-                keys.count != entry.offer.layers.count
-            {
-                entries[image]?.offer.layers = table.retainableBlobs(of: image).map(\.layer)
+            if entry.obstacle == nil, table.states[image]?.info.isPartial == true {
+                entries[image]?.obstacle = .copying
             }
             if entry.obstacle == .copying, !hasRoom, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
             if entry.obstacle == .noSpace, hasRoom, !entry.isVerified { entries[image]?.obstacle = .copying }
             if entry.obstacle != nil, entry.offeredAt + Self.lifetime < .now { entries[image] = nil }
         }
         table.retained = table.retained.filter { running[$0] != nil || table.states[$0]?.info.mounted == false }
-        while let victim: Digest = overflow() { entries[victim] = nil }
+        for image in overflow() { entries[image] = nil }
         for image in table.retained
         where running[image] == nil && (entries[image] == nil || entries[image]?.obstacle == .noSpace) {
             await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
         }
         tellPeers()
+        beginAttempts()
+    }
+
+    /// Removes retained images, and opens them again without their data.
+    func reopen(_ images: [Digest]) async {
+        for image in images {
+            await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
+        }
+        for image in images where table.states[image] == nil {
+            guard var entry: Entry = entries[image], entry.obstacle == nil else { continue }
+            entry.obstacle = .copying
+            entry.trace = entry.trace ?? entry.traceHolder.map { ($0, entry.offer.traceChunks, Self.traceAttempts) }
+            entries[image] = entry
+        }
+    }
+
+    private func beginAttempts() {
         let due = entries.filter { image, entry in
             guard running[image] == nil, entry.retryAt <= .now, entry.obstacle != .noSpace, entry.obstacle != .unshared
             else { return false }
@@ -159,6 +178,8 @@ final class HeldImages {
                 if entry.obstacle != nil { await open(entry) }
                 await copyTrace(of: image)
                 running[image] = nil
+                // A new holder would otherwise make a plan of all layers for every few images.
+                if !Task.isCancelled, table.isComplete { beginAttempts() }
                 changes.wake()
             }
         }
@@ -170,19 +191,14 @@ final class HeldImages {
         await save()
     }
 
-    /// The image to forget if there are too many images or layers: the oldest of the repository that has most. Images
-    /// that have failed or were evicted go first.
-    private func overflow() -> Digest? {
-        guard entries.count > Self.maxImages || Set(entries.values.flatMap(\.offer.ids)).count > Inventory.maxLayers
-        else { return nil }
-        let counts: [String: Int] = entries.values.reduce(into: [:]) { $0[$1.repository, default: 0] += 1 }
-        func order(_ entry: Entry) -> (Int, Int, UInt64, Digest) {
-            (
-                entry.obstacle == nil || entry.obstacle == .copying ? 1 : 0, -counts[entry.repository, default: 0],
-                entry.offer.lastUsed, entry.offer.manifest
-            )
+    private func overflow() -> [Digest] {
+        let listed: [ListedImage] = entries.map { image, entry in
+            let isAwaited: Bool = entry.obstacle == .copying || entry.obstacle == .noIndex
+            return ListedImage(
+                manifest: image, repository: entry.repository, lastUsed: entry.offer.lastUsed, layers: entry.offer.ids,
+                state: entry.obstacle == nil ? .open : isAwaited ? .awaited : .closed)
         }
-        return entries.values.min { order($0) < order($1) }?.offer.manifest
+        return ListedImage.overflow(of: listed, limit: Self.maxImages)
     }
 
     private func tellPeers() {
@@ -195,7 +211,8 @@ final class HeldImages {
     private func open(_ entry: Entry) async {
         let image: Digest = entry.offer.manifest
         do {
-            if table.states[image] == nil {
+            // A mounted image may have come with a pod's credentials, and its share outlasts that pod.
+            if table.states[image]?.info.mounted != false {
                 try await opener.dependencies.registry.onBehalfOfPeer(for: Reference(entry.offer.reference)) {
                     try await withTimeout(Self.openTimeout) { try await self.pull(entry) }
                 }
@@ -280,6 +297,7 @@ final class HeldImages {
             entries[offer.manifest] = Entry(
                 offer: offer, repository: repository, obstacle: nil, changedAt: nil, isVerified: true)
         }
+        table.withShare = Set(entries.keys)
     }
 
     func save() async {

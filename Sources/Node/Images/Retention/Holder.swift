@@ -21,6 +21,8 @@ final class Holder {
         /// One bit for each segment whose chunks are all resident.
         var complete: UInt64 = 0
         var images: [Digest] = []
+        /// The bytes beyond the share that this node's own use has left.
+        var excess: UInt64 = 0
     }
 
     private static let planInterval: (least: Duration, most: Duration) = (.milliseconds(250), .seconds(2))
@@ -35,6 +37,8 @@ final class Holder {
     private static let retryInterval: Duration = .seconds(10)
     /// A holder that has failed this often to open what others hold leaves its share to them.
     private static let maxFailures: Int = 3
+    /// Time for which a layer's excess may stay above the budget while its share has no other copy.
+    private static let excessTimeout: Duration = .seconds(3600)
 
     let budget: UInt64
     let images: HeldImages
@@ -47,6 +51,10 @@ final class Holder {
     private var layers: [WireID: Layer] = [:]
     /// The part of `usedBytes` that is metadata.
     private var overhead: UInt64 = 0
+    /// `usedBytes` without the layers' excess.
+    private var shareBytes: UInt64 = 0
+    /// The layer whose excess is removed next.
+    private var trimming: (layer: WireID, since: ContinuousClock.Instant)?
     private var measuredAt: ContinuousClock.Instant = .now
     private var others: [NodeName: (inventory: Inventory, requestedAt: Duration)] = [:]
     /// When each layer last had nothing to copy.
@@ -123,14 +131,26 @@ final class Holder {
         others = others.filter { name, _ in members.contains { $0.name == name } }
         for (name, other) in others { planner.receive(other.inventory, from: name, requestedAt: other.requestedAt) }
         let usable: UInt64 = min(budget, usedBytes + room)
-        let actions: RetentionActions = await Self.plan(
-            &planner, holdings(planner), images.offers.values.map(\.ids), budget: usable - min(usable, overhead),
-            isDraining: isDraining, now: peers.now)
+        let recopied: Set<WireID> = layersToRecopy(isFull: usedBytes > budget || room == 0)
+        var actions: RetentionActions = await Self.plan(
+            &planner, holdings(planner), images.offers.values.map(\.ids), recopied,
+            budget: usable - min(usable, overhead), isDraining: isDraining, now: peers.now)
         inventory = planner.inventory
         isHandedOver = actions.isHandedOver
+        let mayTrim: Bool = recopied.allSatisfy {
+            actions.surplus.contains($0) || inventory?[$0]?.held.isEmpty != false
+        }
+        actions.surplus.subtract(recopied)
         chooseImages(actions, planner)
+        if let trimming, mayTrim || usedBytes > budget && trimming.since + Self.excessTimeout < .now {
+            await images.reopen(layers[trimming.layer]?.images ?? [])
+        }
         await images.update(hasRoom: room > 0 && !isDraining)
-        let hasCopied: Bool = await copy(actions.downloads, within: usable - min(usable, usedBytes), &planner)
+        // On a full disk, the kubelet evicts pods unless a removal frees its space at once.
+        let kept: Set<Digest> = room > 0 ? Set(images.offers.keys) : []
+        if exchange(&table.withShare, with: kept) != kept { await opener.evictor.kept.tell() }
+        let hasCopied: Bool = await copy(
+            actions.downloads, within: min(room, budget - min(budget, shareBytes)), &planner)
         settle(actions, plannedAt: start)
         await images.save()
         return hasCopied
@@ -138,10 +158,11 @@ final class Holder {
 
     /// It runs outside the actor, on which mounts depend.
     private nonisolated static func plan(
-        _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [[WireID]], budget: UInt64,
-        isDraining: Bool, now: Duration
+        _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [[WireID]], _ recopied: Set<WireID>,
+        budget: UInt64, isDraining: Bool, now: Duration
     ) async -> RetentionActions {
-        planner.plan(holdings: holdings, images: images, budget: budget, isDraining: isDraining, now: now)
+        planner.plan(
+            holdings: holdings, images: images, recopied: recopied, budget: budget, isDraining: isDraining, now: now)
     }
 
     // MARK: - The share on disk
@@ -180,23 +201,29 @@ final class Holder {
         exhaustedAt = exhaustedAt.filter { found[$0.key] != nil }
         overhead = table.retained.reduce(0) { $0 + (listed[$1]?.bootstrapSize ?? 0) }
         usedBytes = overhead
-        for layer in found.values {
-            let segments = UInt64(layer.description.segments.count)
-            let claimed: UInt64 =
-                layer.info.rawSize * UInt64(images.claims[layer.description.id, default: 0].nonzeroBitCount) / segments
+        for (id, layer) in found {
+            let segments: RetentionSegments = layer.description.segments
+            let claims: UInt64 = images.claims[layer.description.id, default: 0]
+            let claimed: UInt64 = layer.info.rawSize * UInt64(claims.nonzeroBitCount) / UInt64(segments.count)
             guard table.states.images(with: layer.key).allSatisfy(table.retained.contains) else {
                 usedBytes += min(claimed, layer.info.residentBytes)
                 continue
             }
             usedBytes += layer.info.residentBytes
-            // An image of this node may have left more than the share, and the gate cannot drop a part of a layer.
-            if layer.complete != 0 { images.claims[layer.description.id, default: 0] |= layer.complete }
+            // Segments differ in size, so only the number of chunks shows whether there is more than the share.
+            let chunks: Int = (0..<segments.count).filter { claims >> $0 & 1 == 1 }
+                .reduce(0) { $0 + segments.chunks(of: $1).count }
+            if layer.info.residentCount > chunks {
+                layers[id]?.excess = layer.info.residentBytes - min(claimed, layer.info.residentBytes)
+            }
         }
+        shareBytes = layers.values.reduce(usedBytes) { $0 - $1.excess }
         return true
     }
 
     private func holdings(_ planner: RetentionPlanner) -> [Holding] {
         var all: [WireID: Holding] = [:]
+        var repositories: [WireID: Set<UInt64>] = [:]
         let isListedElsewhere: (WireID) -> Bool = { [others] id in
             others.values.contains { $0.inventory[id]?.isRefused == false }
         }
@@ -210,22 +237,38 @@ final class Holder {
                         entry.obstacle == .noIndex ? planner.isHeldElsewhere : isListedElsewhere)
             // An image that may never be opened must displace nothing.
             guard isRefused || entry.isVerified else { continue }
+            let repository: UInt64 = RetainedLayer.repository(named: entry.repository)
             for layer in entry.offer.layers {
                 let id = WireID(layer.id)
                 if isRefused, all[id] != nil { continue }
+                if !isRefused { repositories[id, default: []].insert(repository) }
                 let held: UInt64 = isRefused ? 0 : images.claims[layer.id, default: 0] & (layers[id]?.complete ?? 0)
                 all[id] = Holding(
                     layer: RetainedLayer(
-                        id: id, repository: isRefused ? 0 : RetainedLayer.repository(named: entry.repository),
-                        bytes: layer.bytes,
+                        id: id, repository: 0, bytes: layer.bytes,
                         segmentCount: layer.segments.count, lastUsed: entry.offer.lastUsed),
                     held: SegmentSet((0..<layer.segments.count).filter { held >> $0 & 1 == 1 }), isRefused: isRefused)
             }
         }
+        // A flood in one repository must not age the layers that it shares with others, whose images would go too.
+        for (id, hashes) in repositories { all[id]?.layer.repository = hashes.reduce(0, &+) }
         return Array(all.values)
     }
 
     // MARK: - Carrying out a plan
+
+    /// Updates `trimming`, and returns the layers that go with its images. The gate cannot drop a part of a layer.
+    private func layersToRecopy(isFull: Bool) -> Set<WireID> {
+        guard isFull, let (id, layer) = layers.max(by: { ($0.value.excess, $0.key) < ($1.value.excess, $1.key) }),
+            layer.excess > 0
+        else {
+            trimming = nil
+            return []
+        }
+        if trimming?.layer != id { trimming = (id, .now) }
+        let removed = Set(layer.images)
+        return Set(layers.filter { $1.images.allSatisfy(removed.contains) }.keys)
+    }
 
     /// Marks the images to evict, and the evicted ones to open again. The gate drops a layer with its last image.
     private func chooseImages(_ actions: RetentionActions, _ planner: RetentionPlanner) {
@@ -251,7 +294,7 @@ final class Holder {
             if isEmpty || isSurplus || !evicted.isDisjoint(with: ids) { images.entries[image]?.obstacle = .noSpace }
         }
         // The plan does not see metadata and partial segments as something to evict.
-        if usedBytes > budget, evicted.isEmpty,
+        if shareBytes > budget, evicted.isEmpty,
             let oldest = images.offers.values.filter({ table.retained.contains($0.manifest) }).min(by: {
                 $0.lastUsed < $1.lastUsed
             })

@@ -50,8 +50,8 @@ struct RetentionOpener {
             let foreign = Set(pulled.keys.filter { isPrivate($0, outside: pulled.request.reference.name) })
             if !foreign.isEmpty { _ = try await challenge.check(pulled, only: foreign) }
             willShare(pulled.keys)
-            // The node may have pulled it meanwhile.
-            if opener.table.states[manifest.digest] == nil {
+            // The node may have pulled it meanwhile. A pull for containers would go with its snapshots.
+            if opener.table.states[manifest.digest]?.info.isPartial != false {
                 _ = try await opener.open(pulled, name: name, mount: false)
             }
         }

@@ -40,6 +40,8 @@ package final class ImageTable {
     var isComplete: Bool = false
     /// The images that this node has only as a holder.
     package internal(set) var retained: Set<Digest> = []
+    /// The images of which it holds a share, including its own. They stay when containerd removes them.
+    var withShare: Set<Digest> = []
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 

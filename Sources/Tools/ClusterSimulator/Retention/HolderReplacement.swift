@@ -7,6 +7,8 @@ package enum HolderReplacement: String, CaseIterable, Sendable {
     case drained
     /// A holder vanishes every ten minutes, and the new one joins a minute later.
     case killed
+    /// The same every three minutes.
+    case rushed
 
     /// The layers fill up to 60% of the budgets. The holders are in three zones.
     package func run(workers: Int, holders: Int, budget: UInt64 = 50 << 30, seed: UInt64) -> SimulationReport {
@@ -65,11 +67,11 @@ package enum HolderReplacement: String, CaseIterable, Sendable {
             for _ in 0..<360 where !cluster.nodes[index].isHandedOver { cluster.run(seconds: 10) }
             cluster.nodes[index].isRunning = false
             return cluster.nodes[index].isHandedOver
-        case .killed:
+        case .killed, .rushed:
             cluster.nodes[index].isRunning = false
             cluster.run(seconds: 60)
             cluster.addHolder(budget: old.budget, zone: old.zone)
-            cluster.run(seconds: 540)
+            cluster.run(seconds: self == .killed ? 540 : 120)
             return true
         }
     }

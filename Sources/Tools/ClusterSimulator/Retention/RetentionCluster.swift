@@ -15,6 +15,8 @@ package struct RetentionCluster {
         package var partition = 0
         /// The repositories that it may not pull.
         package var denied: Set<UInt64> = []
+        /// The layers that it has yet to delete and copy again.
+        package var recopied: Set<WireID> = []
         package fileprivate(set) var holdings: [WireID: Holding] = [:]
         package fileprivate(set) var isHandedOver = false
         fileprivate var planner: RetentionPlanner
@@ -127,7 +129,9 @@ package struct RetentionCluster {
     private mutating func act(_ index: Int) {
         var node = nodes[index]
         let actions = node.planner.plan(
-            holdings: Array(node.holdings.values), budget: node.budget, isDraining: node.isDraining, now: now)
+            holdings: Array(node.holdings.values), recopied: node.recopied, budget: node.budget,
+            isDraining: node.isDraining, now: now)
+        node.recopied.subtract(actions.surplus)
         node.isHandedOver = actions.isHandedOver
         for id in actions.evict + actions.surplus { node.holdings[id]?.held = SegmentSet() }
         node.holdings = node.holdings.filter { id, holding in
