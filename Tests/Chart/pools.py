@@ -81,6 +81,7 @@ def main() -> None:
     expect(lists == {"/run/labels/images"}, "the agent does not learn of the node's images")
     expect("chunkd-retain" in variables(objects["Job", "chunkd-pulled"], "hook")["AGENTS"], "former holders do not leave")
     expect(agents(render(None, CHART, "--set=retain.size=1GiB"), node({})) == ["1GiB"], "retain.size alone is ignored")
+    expect("store: cluster" in template(None, CHART, "--set=retain.size=1GiB").stdout, "holders get no indexes")
     for wrong, message in {
         "mirrorOnly=true,containerd.defaultSnapshotter=true": "containerd.defaultSnapshotter",
         "mirrorOnly=true,retain.size=1GiB": "retain.size",

@@ -133,8 +133,8 @@ hub:
 
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
-  # null, it is on with `containerd.defaultSnapshotter` or `csi.enabled`. Requires `certificates.mode` `auto`, `issuer`,
-  # `certManager` or `generated`. With `containerd.registryAccess` or `csi.enabled` the indexer stores the indexes
+  # null, it is on with `containerd.defaultSnapshotter`, `csi.enabled` or `retain.size`. Requires `certificates.mode` `auto`, `issuer`,
+  # `certManager` or `generated`. With `containerd.registryAccess` or the latter two, the indexer stores the indexes
   # itself; otherwise it needs push credentials in `chunkd.registries`.
   enabled: null
   # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to

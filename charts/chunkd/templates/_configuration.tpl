@@ -10,7 +10,8 @@
 {{- $certificates := ternary "none" .Values.certificates.mode (and $ownFiles (eq .Values.certificates.mode "issuer")) -}}
 {{- $peers := or $ownFiles (ne $certificates "none") -}}
 {{- $canSign := has $certificates (list "issuer" "certManager" "generated") -}}
-{{- $indexer := ternary (and (or $isDefault (.Values.csi.enabled | default false)) $canSign) .Values.indexer.enabled (kindIs "invalid" .Values.indexer.enabled) -}}
+{{- $needsIndexes := not (empty (or .Values.csi.enabled (and .Values.retain.size (not .Values.mirrorOnly)))) -}}
+{{- $indexer := ternary (and (or $isDefault $needsIndexes) $canSign) .Values.indexer.enabled (kindIs "invalid" .Values.indexer.enabled) -}}
 {{- if and (eq $certificates "issuer") (not (include "chunkd.supportsIssuer" .)) -}}
 {{- fail (printf "certificates.mode issuer needs Kubernetes 1.30 or later, not %s: use certManager, spire, generated or none" .Capabilities.KubeVersion.Version) -}}
 {{- end -}}
@@ -140,7 +141,7 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- end -}}
 {{- if $mode.indexer -}}
-{{- $store := ternary "cluster" "registry" (and (or $mode.registryAccess (.Values.csi.enabled | default false)) (not .Values.indexer.repository)) -}}
+{{- $store := ternary "cluster" "registry" (and (or $mode.registryAccess (not (empty (or .Values.csi.enabled .Values.retain.size)))) (not .Values.indexer.repository)) -}}
 {{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
 {{- end -}}
 {{- $_ := set $needed "preheat" (dict "file" "/etc/chunkd/preheat/images.yaml") -}}
