@@ -177,7 +177,7 @@ final class ModelNode: Machine {
         case .purge: #expect(!hasContainers && !hasLazy && settings?.isDefault != true)
         case .say(let text): said.append(text)
         case .requireQuiet, .removeIfEmpty, .keepOnOverlayfs, .trustIndexers, .shareSettings, .installMirror,
-            .removeMirror, .planAgain:
+            .removeMirror, .copyLayers, .planAgain:
             break
         }
         return .next

@@ -49,6 +49,27 @@ import Testing
         #expect(node.disk == before && node.restarts == 0)
     }
 
+    @Test func noStartOfContainerdSwitchesBeforeTheLayersAreCopied() async throws {
+        let node = try ModelNode(.kubeadm)
+        node.beforeStep = { $0 == .copyLayers(seconds: 60) ? .wait("copying") : nil }
+        #expect(try await node.run() == .waiting("copying"))
+        node.boot()
+        #expect(node.applied == nil)
+        node.beforeStep = { _ in nil }
+        #expect(try await node.run() == .done)
+    }
+
+    @Test func onlyTheFirstRunCopiesForLong() async throws {
+        let node = try ModelNode(.kubeadm)
+        var limits: [Int] = []
+        node.onStep = { if case .copyLayers(let seconds) = $0 { limits.append(seconds) } }
+        for isBusy in [true, false, false] {
+            node.isBusy = isBusy
+            _ = try await node.run()
+        }
+        #expect(limits.first == 60 && Set(limits.dropFirst()) == [10])
+    }
+
     @Test func copiesStayAboveTheKubeletsThresholds() {
         var budget = DiskBudget(
             free: .init(bytes: 500, inodes: 20), total: .init(bytes: 1000, inodes: 100), minFreePercent: 15)

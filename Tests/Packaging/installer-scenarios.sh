@@ -86,6 +86,7 @@ removes() {
     on systemctl start chunkgate-remove || fail "the removal failed"
     is_plain || fail "containerd still uses chunkd"
     is_unchanged "after the removal"
+    has_copies 0 || fail "the removal leaves copies of layers"
     [ -z "$(on systemctl list-units --failed --no-legend 'chunk*')" ] || fail "a unit has failed"
     ctr images ls -q | while read -r name; do ctr images rm --sync "$name" >/dev/null; done
     : >"$work/disk/starts"
@@ -120,6 +121,28 @@ tree() {
     on umount /mnt
     ctr snapshots --snapshotter "$1" rm tree
 }
+# counts_of SNAPSHOTTER LAYER: the link counts in a new container.
+counts_of() {
+    ctr snapshots --snapshotter "$1" prepare --target /mnt counts "$2" | on sh
+    on find /mnt ! -type d -printf '%P %n\n' | sort
+    on umount /mnt
+    ctr snapshots --snapshotter "$1" rm counts
+}
+# note_counts: of one image, while only overlayfs has it.
+note_counts() {
+    counted=$(tops overlayfs | sed -n 1p)
+    counts_of overlayfs "$counted" >"$work/counts"
+    grep -qx 'bin/busybox 1' "$work/counts" || fail "the image is not as overlayfs unpacks it"
+}
+# kept_counts WHEN
+kept_counts() {
+    local snapshotter
+    for snapshotter in overlayfs chunkd; do
+        counts_of $snapshotter "$counted" | diff "$work/counts" - || fail "$1: link counts have changed on $snapshotter"
+    done
+    has_copies 0 || fail "$1: unused copies are left"
+}
+has_copies() { [ "$(find "$work/disk" -name fs -prune -o '(' -name fs.copy -o -name fs.part ')' -prune -print | wc -l)" = "$1" ]; }
 # has_same_files LAYER
 has_same_files() {
     local found wanted
@@ -332,6 +355,7 @@ survives_kills_and_boots() {
 uses_node_image() {
     import 2
     discard
+    note_counts
     mkdir -p "$root/etc/containerd/certs.d/own.test"
     on unshare --mount sh -c 'mount --rbind / /host && chunkgate-host prepare-image' >"$work/said" 2>&1 || fail "prepare-image failed"
     restarts 0 "in a node image's build"
@@ -342,6 +366,7 @@ uses_node_image() {
     await is_default
     await has_settled
     has_unpacked chunkd 2 || fail "the node image's images were not adopted"
+    kept_counts "a node image"
     on test -d /opt/chunkd/certs.d/own.test || fail "without the chart, containerd lacks the node's hosts"
     ! on systemctl is-active --quiet chunkgate-remove.timer || fail "without the chart, the node has a lease"
     on systemctl show -P MainPID chunkgate chunksnap chunkwatch >"$work/pids"

@@ -141,12 +141,12 @@ heals_host() {
     done
 }
 
-# shares_data DIRECTORY: its adopted files are hard links or reflinks.
+# shares_data DIRECTORY: its adopted files are reflinks.
 shares_data() {
     local path
     while read -r path; do
         [[ $(filefrag -v "$path") =~ shared|inline ]] || fail "$path was copied"
-    done < <(find "$1" -type f '(' -name layer-5 -o -name busybox ')' -links 1)
+    done < <(find "$1" -type f '(' -name layer-5 -o -name busybox ')')
 }
 is_linked() { [ "$(on readlink /var/lib/chunkd)" = "$1/chunkd-state" ] || fail "the state is not in $1"; }
 follows_containerd() {
@@ -155,10 +155,11 @@ follows_containerd() {
     on sh -ec "systemctl stop containerd; mkdir -m 700 /var/lib/data; mkdir -p /var/lib/chunkd/agent; $mount"
     restart
     import 2
+    note_counts
     installs
     is_linked /var/lib/containerd
     works 2 "a bind mount"
-    shares_data "$work/disk/data/chunkd-state"
+    kept_counts "a bind mount"
     power_off
     rm "$work/disk/chunkd"
     boots
@@ -222,7 +223,14 @@ link_counts() { on find "/run/root-$1" ! -type d -printf '%P %n\n' | sort; }
 has_link_counts() { [ "$(link_counts "$1")" = "$2" ]; }
 remove_root() { on sh -ec "umount /run/root-$1; rmdir /run/root-$1" && ctr snapshots --snapshotter "$1" rm root; }
 has_former_trees() { [ "$(find "$work/disk/containerd" -name fs.old | wc -l)" = "$1" ]; }
-# On ext4, link counts return to what they were, and no running container loses a file.
+# leave_free PERCENT: of containerd's disk.
+leave_free() {
+    local disk=$work/disk/containerd
+    sync -f "$disk"
+    fallocate -l "$(df -B 1 --output=size,avail "$disk" | awk -v kept="$1" 'NR == 2 { printf "%.0f", $2 - $1 * kept / 100 }')" "$disk/ballast"
+}
+# On ext4 without room for copies, a first installation makes hard links. Once there is room, link counts return to what they
+# were, and no running container loses a file.
 separates() {
     local before
     power_off
@@ -233,11 +241,14 @@ separates() {
     await is_plain
     import 1
     discard
+    leave_free 18
     mount_root overlayfs
     before=$(link_counts overlayfs)
     installs
+    said '5 layers get hard links.*less than 30% of the disk free'
     await has_settled
     mount_root chunkd
+    rm "$work/disk/containerd/ballast"
     start_pod SUPERVISE_SECONDS=1 chunkgate-host supervise
     await has_former_trees 5
     [ "$(link_counts chunkd | cut -d' ' -f1)" = "$(cut -d' ' -f1 <<<"$before")" ] || fail "a running container has lost files"
@@ -258,11 +269,12 @@ separates() {
     : >"$work/disk/starts"
 }
 
-# With reflinks, link counts stay as they were, in a container from before the installation and in a new one.
+# With reflinks or copies, link counts stay as they were, in a container from before the installation and in a new one.
 clones() {
     local kind before snapshotter
-    for kind in xfs btrfs; do
+    for kind in ext4 xfs btrfs; do
         power_off
+        rm -f "$work/$kind"
         truncate -s 1G "$work/$kind"
         "mkfs.$kind" -q "$work/$kind" >/dev/null
         mount -o loop "$work/$kind" "$work/disk/containerd"
@@ -273,11 +285,17 @@ clones() {
         mount_root overlayfs
         before=$(link_counts overlayfs)
         [[ $before = *'bin/busybox 1'* ]] || fail "$kind: the image is not mounted"
+        if [ $kind = ext4 ]; then
+            ctr leases create --id 123456789-pull >/dev/null
+            installs
+            if ! is_plain || ! has_copies 5; then fail "the layers were not copied before the switch"; fi
+            ctr leases rm 123456789-pull >/dev/null
+        fi
         installs
         await has_settled
         is_linked /var/lib/containerd
         works 1 $kind
-        shares_data "$work/disk/containerd/chunkd-state"
+        [ $kind = ext4 ] || shares_data "$work/disk/containerd/chunkd-state"
         mount_root chunkd
         for snapshotter in overlayfs chunkd; do
             [ "$(link_counts $snapshotter)" = "$before" ] || fail "$kind: link counts have changed on $snapshotter"

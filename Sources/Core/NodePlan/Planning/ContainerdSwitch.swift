@@ -2,6 +2,11 @@ import ChunkCore
 
 /// Plans containerd's move to and from chunkd's snapshotter.
 enum ContainerdSwitch {
+    /// Limits of copying layers, by what waits for it: a node image's build, Helm and a startup taint, or pods.
+    private static let imageCopySeconds: Int = 1800
+    private static let firstCopySeconds: Int = 60
+    private static let laterCopySeconds: Int = 10
+
     static func isRegistered(_ draft: Draft) -> Bool {
         draft.node.has(draft.runtime.platform.dropIn) || draft.node.has(draft.paths.containerd)
     }
@@ -60,7 +65,19 @@ enum ContainerdSwitch {
 
     private static func prepare(_ draft: inout Draft) {
         guard let settings = desiredSettings(draft) else { return }
+        copyLayers(for: settings, &draft)
         stage(settings, &draft)
+    }
+
+    /// Comes before the settings are staged, since anyone may then restart containerd.
+    private static func copyLayers(for settings: ContainerdSettings, _ draft: inout Draft) {
+        let runtime: Node.Runtime = draft.runtime
+        // Containers that have lost their snapshotter must not wait for a copy.
+        guard needsAdoption(settings, runtime), runtime.hasSnapshotter || !draft.hasContainers else { return }
+        guard draft.isLive else { return draft.add(.copyLayers(seconds: imageCopySeconds)) }
+        // Readers wait for the agent, which starts after this run. With staged settings, the settler may wait for the lock.
+        let isAwaited: Bool = isRegistered(draft) || draft.node.hasVolumes
+        draft.add(.copyLayers(seconds: isAwaited ? laterCopySeconds : firstCopySeconds))
     }
 
     /// Has containerd use these settings from its next start on.
@@ -123,13 +140,15 @@ enum ContainerdSwitch {
         } else if mayRestart {
             guard try attempt(settings, &draft) else { return }
         } else {
+            copyLayers(for: fitted, &draft)
             stage(settings, &draft)
             draft.reloadSystemd()
             return draft.leaveIncomplete("restart containerd to apply its new configuration, or set containerd.restart")
         }
         draft.remove(paths.rejected, Paths.due("containerd"))
         if !settings.isDefault { finishGivingBack(&draft) }
-        if needsAdoption(fitted, runtime), runs(with: fitted, runtime) { draft.add(.adopt(isRequired: false)) }
+        guard needsAdoption(fitted, runtime), runs(with: fitted, runtime) else { return }
+        draft.add(.copyLayers(seconds: laterCopySeconds), .adopt(isRequired: false))
     }
 
     /// Without their layers, images that plain pods have pulled could not be used in the class.
@@ -156,6 +175,8 @@ enum ContainerdSwitch {
             let journal = "journalctl -u \(runtime.platform.unit) -u \(Units.settler)"
             draft.add(.say("containerd has started without chunkd's settings: \(journal) on the node may say why"))
         }
+        let fitted = runtime.fitting(settings)
+        if runtime.settings?.isDefault != true { copyLayers(for: fitted, &draft) }
         var trial = Trial(
             fingerprint: fingerprint, instance: runtime.instance, wanted: settings, previous: runtime.settings)
         trial.config = runtime.config?.fingerprint
@@ -165,7 +186,6 @@ enum ContainerdSwitch {
         draft.add(.requireQuiet(forgetsOtherwise: !runtime.hasSnapshotter))
         // Before the restart, so that no creation of a container fails after it.
         if runtime.settings?.isDefault == true, !settings.isDefault { draft.add(.forget) }
-        let fitted = runtime.fitting(settings)
         draft.add(.restartContainerd(.trying(fitted)))
         confirm(fitted, &draft)
         draft.remove(paths.trial)

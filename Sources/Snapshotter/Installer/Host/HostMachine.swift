@@ -30,6 +30,8 @@ final class HostMachine: Machine {
     /// The images of this pod's containers, once containerd has shown them.
     private var ownImages: Set<String> = []
     private var adoptionFailure: (instance: String, reason: String)?
+    /// Each gets one attempt at a copy, so that later runs do not miss a quiet moment over it.
+    private var pendingLayers: Set<String> = []
     private var keptImages: Set<String> = []
     private var shared: (config: ContainerdConfig?, until: Monotonic)?
     private var hasInstalledMirror = false
@@ -58,7 +60,18 @@ final class HostMachine: Machine {
             }
             return true
         }
-        return try await converge(to: desired) { shortfall = $0.shortfall }
+        let ending: Ending = try await converge(to: desired) { shortfall = $0.shortfall }
+        if !mayAdopt(after: ending) { AdvanceCopies(files: files).removeAll(in: overlayfsRoot) }
+        return ending
+    }
+
+    /// Whether a later run may still use the advance copies.
+    private func mayAdopt(after ending: Ending) -> Bool {
+        guard !desired.isLeaving, files.exists(Paths.podDropIn(Units.gate)) else { return false }
+        switch ending {
+        case .waiting, .finished(.incomplete): return true
+        case .finished(.done), .finished(.failed): return ![.install, .settle].contains(desired.action)
+        }
     }
 
     /// All that the installer does on a host, whose units and containerd's settings are the administrator's.
@@ -90,7 +103,8 @@ final class HostMachine: Machine {
             node.release = try releaseFiles.release(for: desired.paths, on: files)
         }
         if desired.action == .prepareImage {
-            node.runtime = try runtimeObserver.observeFiles()
+            runtime = try runtimeObserver.observeFiles()
+            node.runtime = runtime
         } else {
             try await observeRuntime(isOnTrial: node.has(desired.paths.trial))
             node.runtime = runtime
@@ -161,6 +175,10 @@ final class HostMachine: Machine {
         case .requireQuiet(let forgets): return try await requireQuiet(forgetsOtherwise: forgets)
         case .restartContainerd(let purpose): return try await restartContainerd(purpose)
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
+        case .copyLayers(let seconds):
+            do { try await copyLayers(seconds: seconds) } catch {
+                ToleratedErrors.note("cannot copy the node's layers, so they get hard links", error, mayBeMissing: true)
+            }
         case .adopt(let isRequired): return await adopt(isRequired: isRequired)
         case .reconcile: await reconcile()
         case .keepOnOverlayfs: await keepOnOverlayfs()
@@ -262,10 +280,33 @@ final class HostMachine: Machine {
     /// The images without which this pod cannot start.
     private var essentialImages: Set<String> { ownImages.union([runtime.config?.sandboxImage].compactMap(\.self)) }
 
+    private var gateRoot: String { desired.stateDirectory + "/gate" }
+    private var overlayfsRoot: String { runtime.root + "/io.containerd.snapshotter.v1.overlayfs" }
+
+    private func copyLayers(seconds: Int) async throws {
+        let root: String = overlayfsRoot
+        // A node image can be built without a running containerd.
+        guard files.kind(runtime.address) == S_IFSOCK, files.shareMount(gateRoot, root),
+            try !LayerClone.hasReflinks(files.local(root))
+        else { return }
+        let layers: [AdvanceCopies.Layer] = try await adoption(from: "overlayfs", to: "chunkd")
+            .pendingLayers(essential: essentialImages, known: &pendingLayers)
+            .filter { files.shareMount($0.path, root) }
+        guard !layers.isEmpty else { return }
+        log.say("copying \(layers.count) layers of overlayfs, for at most \(seconds) s")
+        let minFreePercent: Int = max(desired.minFreePercent, LayerSeparation.leastFreePercent)
+        let reasons: [String] = try await LayerCopy.onThread { [files] in
+            try AdvanceCopies(files: files).make(layers, in: root, seconds: seconds) {
+                try files.budget(at: root, minFreePercent: minFreePercent, isForLinks: false)
+            }
+        }
+        guard let reason: String = reasons.first else { return }
+        log.say("\(reasons.count) layers get hard links, which double link counts until a later copy: \(reason)")
+    }
+
     private func adoption(from: String, to: String) -> Adoption {
-        let (ours, theirs) = (
-            desired.stateDirectory + "/gate", runtime.root + "/io.containerd.snapshotter.v1.overlayfs"
-        )
+        let ours: String = gateRoot
+        let theirs: String = overlayfsRoot
         return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
             try files.budget(
                 at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent,

@@ -51,6 +51,12 @@ extension NodeFiles {
             environment: ["PATH=" + Self.programDirectories.joined(separator: ":")], input: input, seconds: seconds)
     }
 
+    /// Needs GNU cp. With -a alone, it ignores the loss of an attribute, such as the mark of an opaque directory.
+    func copyTree(_ source: String, to target: String, seconds: Int = 7200) throws {
+        let command: [String] = ["cp", "-aT", "--preserve=xattr", "--reflink=auto", source, target]
+        _ = try run(command, seconds: seconds).result(of: "cp")
+    }
+
     /// The last lines of a unit's journal.
     func journal(of unit: String, lines: Int) -> [String] {
         let run = try? run(["journalctl", "--no-pager", "-o", "cat", "-n", "\(lines)", "-u", unit], seconds: 10)

@@ -60,6 +60,47 @@ struct Adoption: Sendable {
         return room.take(needed.layers)
     }
 
+    /// The layers that adoption has yet to bring, in its order. It needs only the snapshotter that has them.
+    /// - Parameter known: the layers to leave out. It becomes all that are pending.
+    func pendingLayers(essential: Set<String>, known: inout Set<String>) async throws -> [AdvanceCopies.Layer] {
+        let pending: [Chain] = try await unadopted()
+        let all = Set(pending.flatMap(\.layers))
+        var new: Set<String> = all.subtracting(known)
+        known = all
+        guard !new.isEmpty else { return [] }
+        let images: [StoredImage] = try await client.storedImages()
+        let adopted: [Chain] = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[to] })
+        new.subtract(adopted.flatMap(\.layers))
+        let ranks: [String: Int] = try await ranks(of: images, essential: essential)
+        var sizes: [String: DiskBudget.Amount] = try await sizes(of: new)
+        var layers: [AdvanceCopies.Layer] = []
+        for chain in Self.sorted(pending, by: ranks) where chain.layers.contains(where: { sizes[$0] != nil }) {
+            let key: String = Self.key
+            do {
+                for (name, path) in zip(chain.layers, try await view(chain, as: key)) {
+                    if let size = sizes.removeValue(forKey: name) { layers.append(.init(path: path, size: size)) }
+                }
+            } catch {
+                if (error as? RPCError)?.code != .notFound { ToleratedErrors.note("cannot locate a layer", error) }
+            }
+            try await client.removeSnapshot(key, from: from)
+        }
+        return layers
+    }
+
+    /// By config: 0 for essential images, 1 for those of existing containers, and 2 for the rest.
+    private func ranks(of images: [StoredImage], essential: Set<String>) async throws -> [String: Int] {
+        let used = Set(try await client.containers().map(\.image))
+        return images.reduce(into: [:]) { ranks, image in
+            let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
+            ranks[image.config] = min(rank, ranks[image.config] ?? rank)
+        }
+    }
+
+    private static func sorted(_ chains: [Chain], by ranks: [String: Int]) -> [Chain] {
+        chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 }
+    }
+
     /// At least what each layer takes. Directories are measured only if a block for every file would not fit.
     private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> Needs {
         var needs: [String: DiskBudget.Amount] = try await sizes(of: layers)
@@ -76,7 +117,9 @@ struct Adoption: Sendable {
                 continue
             }
             let size: DiskBudget.Amount? = tolerating("cannot measure a layer") {
-                try LayerCopy.sizeOfDirectories(files.local(Self.directories(view, option: "lowerdir=")[0]))
+                let path: String = try Self.directories(view, option: "lowerdir=")[0]
+                return AdvanceCopies(files: files).has(path)
+                    ? DiskBudget.Amount() : try LayerCopy.sizeOfDirectories(files.local(path))
             }
             if let size { needs[layer] = size }
             try await client.removeSnapshot(key, from: from)
@@ -107,15 +150,10 @@ struct Adoption: Sendable {
         let chains = try await unadopted()
         guard !chains.isEmpty else { return [] }
         log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
-        let used = Set(try await client.containers().map(\.image))
-        var ranks: [String: Int] = [:]
-        var discarded: Set<String> = []
-        for image in try await client.storedImages() {
-            if !image.missingLayers.isEmpty { discarded.insert(image.config) }
-            let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
-            ranks[image.config] = min(rank, ranks[image.config] ?? rank)
-        }
-        return try await adopt(chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 }).map {
+        let images: [StoredImage] = try await client.storedImages()
+        let ranks: [String: Int] = try await ranks(of: images, essential: essential)
+        let discarded = Set(images.filter { !$0.missingLayers.isEmpty }.map(\.config))
+        return try await adopt(Self.sorted(chains, by: ranks)).map {
             // A shortage does not pass. containerd unpacks such an image when a pod needs it, if it still has the layers.
             let isEssential: Bool = $0.value is Shortage ? discarded.contains($0.key) : ranks[$0.key] == 0
             return Failure(isEssential: isEssential, reason: "the image with the config \($0.key): \($0.value)")
@@ -181,12 +219,17 @@ struct Adoption: Sendable {
 
     static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }
 
-    private func adopt(_ chain: Chain, _ layers: Layers) async throws {
-        guard let top = chain.layers.last else { return }
-        // The view holds all the layers, and names their directories.
-        let view = try await client.prepare(Self.key, parent: top, in: from, isView: true)
+    /// Makes a view, which holds all the layers. Returns their directories.
+    private func view(_ chain: Chain, as key: String) async throws -> [String] {
+        let view = try await client.prepare(key, parent: chain.layers.last ?? "", in: from, isView: true)
         let sources = Array(try Self.directories(view, option: "lowerdir=").reversed())
         guard sources.count == chain.layers.count else { throw InstallError("it is not unpacked in \(from)") }
+        return sources
+    }
+
+    private func adopt(_ chain: Chain, _ layers: Layers) async throws {
+        guard let top = chain.layers.last else { return }
+        let sources: [String] = try await view(chain, as: Self.key)
         for (index, layer) in chain.layers.enumerated() {
             try await layers.ensure(layer, above: index == 0 ? "" : chain.layers[index - 1], from: sources[index])
         }

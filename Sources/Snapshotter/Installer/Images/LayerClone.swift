@@ -5,10 +5,9 @@ internal import LinuxSystem
 enum LayerClone {
     /// The paths are the node's. If the result is false, the directory is still empty.
     static func fill(_ target: String, from source: String, on files: NodeFiles) throws -> Bool {
-        guard files.shareMount(source, target) else { return false }
+        guard files.shareMount(source, target), try hasReflinks(files.local(target)) else { return false }
         let directory: File = try Directory.open(files.local(target))
         let kind: FileSystemKind = try directory.fileSystem()
-        guard [.xfs, .btrfs].contains(kind), try hasReflinks(files.local(target)) else { return false }
         do {
             // With -a alone, cp ignores the loss of an attribute, such as the mark of an opaque directory.
             let command: [String] = ["cp", "-a", "--preserve=xattr", "--reflink=always", source + "/.", target]
@@ -24,8 +23,9 @@ enum LayerClone {
     }
 
     /// xfs can be formatted without them, and cp would then try every file.
-    private static func hasReflinks(_ directory: String) throws -> Bool {
-        let path: String = directory + "/probe"
+    static func hasReflinks(_ directory: String) throws -> Bool {
+        guard [.xfs, .btrfs].contains(try Directory.open(directory).fileSystem()) else { return false }
+        let path: String = directory + "/" + Adoption.key
         let file = try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL)
         try retrying("unlink", path) { unlink(path) }
         return file.cloneRange(from: file, at: 0, to: 0, count: 0)

@@ -5,15 +5,15 @@ internal import NodePlan
 
 /// Fills an empty directory with a layer's files.
 enum LayerCopy {
-    /// Makes reflinks, else hard links, else copies. The paths are the node's.
+    /// Takes the advance copy, or makes reflinks, else hard links, else copies. The paths are the node's.
     /// - Parameter mayClone: whether there is room for an inode per file.
     static func copy(_ source: String, to target: String, on files: NodeFiles, mayClone: Bool) async throws {
         try await onThread { try fill(target, from: source, on: files, mayClone: mayClone) }
     }
 
     /// Runs work that blocks on the disk.
-    static func onThread(_ work: @escaping @Sendable () throws -> Void) async throws {
-        try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Void, any Error>) in
+    static func onThread<Value: Sendable>(_ work: @escaping @Sendable () throws -> Value) async throws -> Value {
+        try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Value, any Error>) in
             do {
                 try LinuxSystem.Thread.start("copy") { continuation.resume(with: Result(catching: work)) }.detach()
             } catch { continuation.resume(throwing: error) }
@@ -21,6 +21,7 @@ enum LayerCopy {
     }
 
     private static func fill(_ target: String, from source: String, on files: NodeFiles, mayClone: Bool) throws {
+        if AdvanceCopies(files: files).move(source, to: target) { return }
         if mayClone, try LayerClone.fill(target, from: source, on: files) { return }
         do {
             let (from, to) = (try Directory.open(files.local(source)), try Directory.open(files.local(target)))

@@ -41,9 +41,7 @@ struct LayerDirectory: Sendable {
             guard !hasFormerTree else { return }
             try files.remove(draft)
             defer { tolerating("cannot remove an incomplete copy of a layer") { try files.remove(draft) } }
-            // With -a alone, cp ignores the loss of an attribute, such as the mark of an opaque directory.
-            let command: [String] = ["cp", "-aT", "--preserve=xattr", "--reflink=auto", path, draft]
-            _ = try files.run(command, seconds: 7200).result(of: "cp")
+            try files.copyTree(path, to: draft)
             try parent.syncFileSystem()
             try Directory.rename(files.entry(draft), to: files.entry(former))
             try retrying("renameat2", path) { clinux_exchange(files.entry(former), files.entry(path)) }
