@@ -1,6 +1,7 @@
 import ChunkCore
 import LinuxSystem
 import OCISpec
+import Synchronization
 import TestSupport
 import Testing
 
@@ -193,6 +194,17 @@ import Testing
         // After a restart without the registry, the credentials and the setting.
         try await RegistryClient.with(configuration(server, storage: .off)) { (client: RegistryClient) async throws in
             for image in images { #expect(await client.isAnonymous(image) == (image == images[1])) }
+        }
+    }
+
+    @Test(arguments: [false, true]) func theRegistryMustConfirmAnOfferAsPublic(isOpen: Bool) async throws {
+        let server = try FakeRegistry(accepting: "own", isOpen ? "none" : "other")
+        let image = try Reference("\(server.host)/app@\(FakeRegistry.digest)")
+        let digest = try #require(image.digest)
+        try await RegistryClient.with(configuration(server, own: .user("own"), storage: .off)) { client in
+            #expect(await client.isAnonymous(image) == false)
+            client.visibility?.offeredAsPublic.withLock { $0[digest] = image.name }
+            #expect(await client.isAnonymous(image) == isOpen)
         }
     }
 

@@ -73,9 +73,9 @@ class Pools(Scene):
         self.indexer.stop()
         self.indexer.start()
 
-    def check_morning(self, image):
+    def check_morning(self, image, **sections):
         """A new node starts the image lazily, and reads all of it without the registry's layers."""
-        node = self.add()
+        node = self.add(**sections)
         self.registry.sent.clear()
         assert self.run(node, image) == ["lazy"] * len(image.layers), f"not lazy: {node.pulled(image)}"
         self.check_not_downloaded(*image.layers, nodes=len(self.nodes))

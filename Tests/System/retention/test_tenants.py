@@ -57,6 +57,21 @@ def test_public_image_despite_credentials(pools, has_secret):
     pools.check_morning(image)
 
 
+@pytest.mark.parametrize("workers_log_in", [False, True])
+def test_holders_follow_the_workers_visibility(pools, workers_log_in):
+    """A configured password makes the image private. Either visibility outlasts a restart, and reaches a new holder."""
+    login = {"registries": pools.login()}
+    workers = login if workers_log_in else {}
+    (first,), image = pools.add_holders(1, **login), pools.app(mebibytes=4)
+    pools.retain(pools.add(**workers), image.reference)
+    pools.night()
+    pools.fleet.restart(first)
+    pools.add_holders(1, **login)
+    pools.await_state(image.manifest)
+    pools.night(first)
+    pools.check_morning(image, **workers)
+
+
 def test_tenant_on_a_holder(pools):
     """The image has never run on the holder, so without retention its digests would give a tenant nothing there."""
     (holder,), image = pools.add_holders(1, registries=pools.login()), pools.app("private/victim", 1)

@@ -11,6 +11,7 @@ import Logging
 import OCISpec
 import RegistryClient
 import RetentionPlan
+import Synchronization
 
 /// The images that were offered to this holder. It opens them, copies their traces, and keeps the ledger.
 @ImageActor
@@ -73,6 +74,7 @@ final class HeldImages {
     private var running: [Digest: Task<Void, Never>] = [:]
     private var opener: ImageOpener { access.opener }
     private var table: ImageTable { opener.table }
+    private var visibility: ImageVisibility? { opener.dependencies.registry.visibility }
 
     nonisolated init(_ access: RetentionOpener, _ peers: RetentionPeers, path: String, hasIndexer: Bool) {
         indexAttempts = hasIndexer ? 120 : 6
@@ -112,6 +114,10 @@ final class HeldImages {
             entry.retryAt = min(entry.retryAt, .now + .seconds(5))
             if entry.obstacle == .noSpace { entry.obstacle = .copying }
         }
+        if offer.isPublic == true, entry.offer.isPublic != true, entry.obstacle != nil, entry.repository == repository {
+            entry.offer.isPublic = true
+            entry.resolved = nil
+        }
         entry.offeredAt = .now
         entry.offer.add(names: offer.names ?? [])
         if offer.residentChunks > 0 {
@@ -144,6 +150,9 @@ final class HeldImages {
         }
         table.retained = table.retained.filter { running[$0] != nil || table.states[$0]?.info.mounted == false }
         for image in overflow() { entries[image] = nil }
+        visibility?.offeredAsPublic.withLock { all in
+            for image in all.keys where entries[image] == nil && table.states[image] == nil { all[image] = nil }
+        }
         for image in table.retained
         where running[image] == nil && (entries[image] == nil || entries[image]?.obstacle == .noSpace) {
             await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
@@ -223,6 +232,7 @@ final class HeldImages {
             entries[image]?.obstacle = opener.peers.policy.policy(of: origin.name) == .none ? .unshared : nil
             entries[image]?.offer.layers = layers
             entries[image]?.offer.traceChunks = 0
+            entries[image]?.offer.isPublic = opener.dependencies.cluster?.images.isPublic(image)
             entries[image]?.isVerified = true
             entries[image]?.isSettled = false
             entries[image]?.resolved = nil
@@ -232,7 +242,9 @@ final class HeldImages {
         } catch {
             let reason: RetentionProgress.Reason = RetentionOpener.reason(for: error)
             let isAwaited: Bool = reason == .noIndex && entry.failures < indexAttempts
-            if reason != .noIndex { entries[image]?.resolved = nil }
+            if reason != .noIndex || entries[image]?.offer.isPublic != entry.offer.isPublic {
+                entries[image]?.resolved = nil
+            }
             entries[image]?.obstacle = reason
             entries[image]?.failures += 1
             entries[image]?.retryAt =
@@ -296,6 +308,7 @@ final class HeldImages {
             }
             entries[offer.manifest] = Entry(
                 offer: offer, repository: repository, obstacle: nil, changedAt: nil, isVerified: true)
+            if offer.isPublic == true { visibility?.offeredAsPublic.withLock { $0[offer.manifest] = repository } }
         }
         table.withShare = Set(entries.keys)
     }

@@ -35,6 +35,8 @@ struct RetentionOffer: Codable, Equatable, Sendable {
     var residentChunks: UInt64 = 0
     /// The references by which nodes have used it. They are unverified, so they are shown but never resolved.
     var names: [String]?
+    /// Whether the sender shares it with every member. A holder checks that with the registry.
+    var isPublic: Bool?
 
     var ids: [WireID] { layers.map { WireID($0.id) } }
 

@@ -6,6 +6,7 @@ import Fetching
 import LinuxSystem
 import OCISpec
 import RegistryClient
+import Synchronization
 
 /// Opens an offered image without its data: docs/internals/formats/holders.md, "Access".
 @ImageActor
@@ -29,7 +30,7 @@ struct RetentionOpener {
         guard manifest.digest == offer.manifest else {
             throw RegistryError(.notFound, "\(offer.reference) is another image")
         }
-        let isPrivate: Bool = await opener.peers.sharing(of: manifest)?.key != nil
+        let isPrivate: Bool = try await decidePrivacy(of: manifest, isOfferedAsPublic: offer.isPublic == true)
         if isPrivate, !allowsPrivateImages { throw Self.privateImage }
         // A registry may show manifests to clients that cannot download. Each file of a model has its own proof.
         if !manifest.isModel, isPrivate,
@@ -41,6 +42,21 @@ struct RetentionOpener {
         manifest.request.isRetention = true
         manifest.request.provenFiles = Monitor([:])
         return manifest
+    }
+
+    /// Peers find an image only under the visibility that they give it. An open image keeps the one that it has.
+    private func decidePrivacy(of manifest: ResolvedManifest, isOfferedAsPublic: Bool) async throws -> Bool {
+        let image: Reference = manifest.reference.byDigest(manifest.digest)
+        guard isOfferedAsPublic, !image.isHub, opener.peers.policy.policy(of: image.name) == .byCredentials,
+            opener.dependencies.cluster?.images.isPrivate(manifest.digest) == false,
+            let visibility: ImageVisibility = opener.dependencies.registry.visibility
+        else { return await opener.peers.sharing(of: manifest)?.key != nil }
+        visibility.offeredAsPublic.withLock { $0[manifest.digest] = image.name }
+        if await opener.peers.sharing(of: manifest)?.key == nil { return false }
+        guard await visibility.verdict(on: image) == .restricted else {
+            throw RegistryError(.unreachable, "\(image.registry) does not answer requests without credentials")
+        }
+        return true
     }
 
     /// - Parameter willShare: gets its blobs before peers can ask for them.

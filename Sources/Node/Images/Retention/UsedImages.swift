@@ -74,6 +74,7 @@ final class UsedImages {
             let isChanged: Bool = use.keys != keys
             if isChanged { use.offer.layers = table.retainableBlobs(of: image).map(\.layer) }
             use.keys = keys
+            use.offer.isPublic = opener.dependencies.cluster?.images.isPublic(image)
             if !retained.contains(image) {
                 use.offer.residentChunks = info.blobs.reduce(0) { $0 + UInt64($1.residentCount) }
             }

@@ -1,5 +1,7 @@
+import ChunkCore
 import LinuxSystem
 import OCISpec
+import Synchronization
 
 /// Records whether each image can be pulled without credentials. That decides how it is shared with peers, so the
 /// record outlives restarts and the credentials themselves. Thread-safe.
@@ -25,6 +27,9 @@ package final class ImageVisibility: Sendable {
 
     private let file: VisibilityFile
     let silent = SilentRegistries()
+    /// By manifest, the repositories of the images that a holder keeps for nodes that share them as public. The registry
+    /// decides on these even if the holder has configured credentials.
+    package let offeredAsPublic = Mutex<[Digest: String]>([:])
 
     /// `directory` is the agent's state directory. No file is opened yet.
     package init(directory: String) { file = VisibilityFile(directory: directory) }
@@ -40,6 +45,11 @@ package final class ImageVisibility: Sendable {
     package func verdict(on image: Reference) async -> Verdict? {
         guard let key = Self.key(image) else { return nil }
         return await file.verdict(on: key)
+    }
+
+    fileprivate func isOfferedAsPublic(_ image: Reference) -> Bool {
+        guard let digest: Digest = image.digest else { return false }
+        return offeredAsPublic.withLock { $0[digest] } == image.name
     }
 
     /// Records a verdict on an image that is named by its digest. `untested` never replaces another verdict.
@@ -59,7 +69,11 @@ extension RegistryClient {
     package func isAnonymous(_ reference: Reference, model: Manifest? = nil) async -> Bool {
         let configuration: RegistryConfiguration = configuration
         if reference.isHub { return await configuration.visibility?.verdict(on: reference) == .anonymous }
+        let file: Descriptor? = model?.layers.max { $0.size < $1.size }
         guard await hasNoConfiguredCredentials(reference) else {
+            if configuration.visibility?.isOfferedAsPublic(reference) == true {
+                return await isServedAnonymously(reference, file: file)
+            }
             await configuration.visibility?.note(.untested, on: reference)
             return false
         }
@@ -69,7 +83,7 @@ extension RegistryClient {
         {
             return true
         }
-        return await isServedAnonymously(reference, file: model?.layers.max { $0.size < $1.size })
+        return await isServedAnonymously(reference, file: file)
     }
 
     /// The recorded verdict, or else whether the registry consents to a pull without any credentials.
