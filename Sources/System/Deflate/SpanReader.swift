@@ -65,6 +65,14 @@ package struct SpanReader: ~Copyable {
         }
         let headers = try HeaderReader()
         guard let stream = cisal_create() else { throw DeflateError(.library, "out of memory") }
+        self.init(stream, headers, fallback, at: point, limit: limit, ignoresTrailingBytes: ignoresTrailingBytes)
+    }
+
+    /// Must not throw: Swift 6.2 would release the properties that have initial values twice.
+    private init(
+        _ stream: OpaquePointer, _ headers: consuming HeaderReader, _ fallback: consuming GzipReader?,
+        at point: InflatePoint, limit: UInt64, ignoresTrailingBytes: Bool
+    ) {
         self.fallback = fallback
         self.headers = headers
         self.stream = stream
