@@ -49,7 +49,10 @@ struct BlobRoute {
     var relocation: (at: Duration, pause: Duration) = (.zero, .milliseconds(50))
 
     /// Bytes per second in the last period, or in the current one if that is already more.
-    var rate: Double { max(lastRate, Double(current.bytes) / (Self.period / .seconds(1))) }
+    var rate: Double {
+        let seconds: Double = Self.period / .seconds(1)
+        return max(lastRate, Double(current.bytes) / seconds)
+    }
 
     mutating func noteArrived(_ bytes: Int, now: Duration) {
         if now - current.begun >= Self.period {

@@ -66,7 +66,8 @@ package struct HydrationDiskShare: Sendable {
         guard let (bytes, since) = syncing.take() else { return }
         assert(probe == nil, "a probe has counted hydration's own writes")
         let elapsed: Duration = max(now - since, .milliseconds(1))
-        let share: UInt64 = max(Self.minimumRate, UInt64(Double(bytes) / (elapsed / .seconds(1))) / UInt64(Self.parts))
+        let seconds: Double = elapsed / .seconds(1)
+        let share: UInt64 = max(Self.minimumRate, UInt64(Double(bytes) / seconds) / UInt64(Self.parts))
         // A short sync is mostly latency, so it shows only that the disk is at least this fast.
         // That of one batch shows nothing, since it may fit into the burst of a throttled disk.
         if elapsed > Self.period / Self.parts {
