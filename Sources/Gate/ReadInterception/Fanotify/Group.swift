@@ -22,7 +22,8 @@ package final class Group: Sendable {
         let descriptor: Int32
         do throws(SystemError) {
             descriptor = try retrying("fanotify_init", "pre-content group") {
-                clinux_fanotify_init(UInt32(flags), UInt32(O_RDONLY | O_CLOEXEC | CLINUX_O_LARGEFILE))
+                // A 64-bit kernel adds O_LARGEFILE, whose value depends on the architecture.
+                clinux_fanotify_init(UInt32(flags), UInt32(O_RDONLY | O_CLOEXEC))
             }
         } catch  where error.errno == EMFILE {
             throw SystemError(EMFILE, error.call, "too many groups: raise the sysctl fs.fanotify.max_user_groups")
