@@ -2,6 +2,7 @@ import ChunkCore
 import Glibc
 import ImageFormat
 import LinuxSystem
+import ReadInterception
 import Synchronization
 
 /// Events of one blob's file that this process has raised on purpose.
@@ -12,7 +13,6 @@ final class ProofCounter: Sendable {
     }
     /// nil while nothing is being proven.
     private let proof = Mutex<Proof?>(nil)
-    private static let pageSize = UInt64(sysconf(Int32(_SC_PAGESIZE)))
 
     /// Runs `body` while own events are counted, and returns their number. A loop device reads on a kernel thread, so its
     /// event is recognized as a request for just the page at `loopOffset`.
@@ -26,7 +26,7 @@ final class ProofCounter: Sendable {
     func note(_ range: Range<UInt64>, isOwn: Bool) -> Bool {
         proof.withLock { proof in
             guard let running = proof else { return false }
-            let isOnePage: Bool = range.upperBound - range.lowerBound <= Self.pageSize
+            let isOnePage: Bool = Paging.current.isOnePage(range)
             guard isOwn || (isOnePage && running.loopOffset.map(range.contains) == true) else { return false }
             proof?.events += 1
             return true

@@ -1,5 +1,4 @@
 import ChunkCore
-import Glibc
 import LinuxSystem
 
 /// Requests that failed a moment ago, with the time from which each had waited.
@@ -33,11 +32,10 @@ package struct FailedReads {
 
         func overlaps(_ chunks: [Address], _ other: Range<UInt64>?) -> Bool {
             guard let bytes, let other else { return chunks.contains { $0.chunk == chunk } }
-            return bytes.overlaps(other)
+            return Paging.current.overlap(bytes, other)
         }
     }
 
-    private static let pageSize: Int = sysconf(Int32(_SC_PAGESIZE))
     /// Limit of failed requests that are remembered per blob: two for each reader that may wait, 48 bytes each.
     private static let maxRequests: Int = 2 * MissTable.maxReadersPerBlob
 
@@ -81,7 +79,7 @@ package struct FailedReads {
         blobs[chunk.blob, default: OfBlob()].add(Request(bytes: bytes, chunk: chunk.chunk, failure: failure))
         if isRepeat {
             blobs[chunk.blob]?.endRead(of: pid)
-        } else if let bytes, bytes.count <= Self.pageSize {
+        } else if let bytes, Paging.current.isOnePage(bytes) {
             // Nothing was read ahead. If this was not the last request, the next one repeats its bytes.
         } else if pid != 0 {
             blobs[chunk.blob, default: OfBlob()].readers[pid] = failure
