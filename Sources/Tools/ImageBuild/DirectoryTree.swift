@@ -36,7 +36,8 @@ struct DirectoryTree: Sendable {
             }
             try cancellation.check()
             let separator = levels[top].path.dropLast().last == 0x2F ? [] : [CChar(0x2F)]
-            let path = levels[top].path.dropLast() + separator + name.map { CChar(bitPattern: $0) } + [0]
+            let parent: [CChar] = Array(levels[top].path.dropLast()) + separator
+            let path: [CChar] = parent + name.map { CChar(bitPattern: $0) } + [0]
             let status = try Self.status(path)
             let identity = FileIdentity(device: UInt64(status.st_dev), inode: UInt64(status.st_ino))
             let isDirectory = status.st_mode & S_IFMT == S_IFDIR
