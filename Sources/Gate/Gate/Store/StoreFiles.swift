@@ -35,7 +35,7 @@ enum StoreFiles {
     /// The path beside `path` whose name has a prefix.
     static func sibling(of path: String, _ prefix: String = newPrefix) -> String {
         let name: Int = path.reversed().prefix { $0 != "/" }.count
-        return path.dropLast(name) + prefix + path.suffix(name)
+        return String(path.dropLast(name)) + prefix + String(path.suffix(name))
     }
 
     /// Makes an empty directory in which the new contents of `path` are written.
