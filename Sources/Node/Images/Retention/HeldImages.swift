@@ -220,8 +220,8 @@ final class HeldImages {
     private func open(_ entry: Entry) async {
         let image: Digest = entry.offer.manifest
         do {
-            // A mounted image may have come with a pod's credentials, and its share outlasts that pod.
-            if table.states[image]?.info.mounted != false {
+            // The node's own image may have come with a pod's credentials, and its share outlasts that pod.
+            if table.states[image]?.info.mounted != false || !table.retained.contains(image) {
                 try await opener.dependencies.registry.onBehalfOfPeer(for: Reference(entry.offer.reference)) {
                     try await withTimeout(Self.openTimeout) { try await self.pull(entry) }
                 }
