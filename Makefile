@@ -56,7 +56,7 @@ BUILT ?= .build/release
 
 .PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
 	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
-	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel install uninstall clean
+	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel arm64 try-arm64 install uninstall clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -111,6 +111,12 @@ test-kubernetes: ## test the chart on real clusters: every scenario, engine and 
 try-kernel: release ## read images under faults on six of Debian's kernels, or on KERNELS, in an emulator (30 minutes)
 	@previous=$(if $(PREVIOUS),$$(Tests/Chaos/previous "$(PREVIOUS)")); \
 		CHUNKD_PROGRAMS=$$PWD/.build/release scripts/try-kernel --kills $(KILLS) $${previous:+--previous "$$previous"} $(KERNELS)
+
+arm64: deps-arm64 ## cross-build programs for try-arm64, with Debian's Swift (root)
+	@scripts/cross-build $(PROGRAMS)
+
+try-arm64: release arm64 deps-test ## read images from this machine on emulated arm64 nodes with pages of 4 and 16 KiB (root)
+	@scripts/contained --isolate 3000 Tests/Chaos/arm64/run
 
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh

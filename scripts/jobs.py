@@ -215,6 +215,7 @@ LONG = [
         Job(f"linux-{release}", 400, f"scripts/try-kernel {release}", downloads=True)
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")
     ),
+    Job("arm64", 2400, "make --old-file=release try-arm64", ROOT, downloads=True),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
     Job("docker", 200, f"{PYTEST}/docker -m 'long and isolated'", FANOTIFY, downloads=True),
     Job("podman-peers", 15, f"{PYTEST}/docker/test_peers.py -m long", ROOT),
