@@ -128,6 +128,10 @@ struct LedgerAudit {
         do throws(SnapshotError) {
             try await stack.addFirst(isRestored: true)
             return try await host.mountLayers([record.id])
-        } catch  where error.code == .notFound { return false }
+        } catch {
+            // Swift 6.2 crashes on a `where` clause here.
+            guard error.code == .notFound else { throw error }
+            return false
+        }
     }
 }
