@@ -190,7 +190,10 @@ package struct SnapshotService: Sendable {
         if let image = record.nativeImage { return record.parent == nil ? try await host.usage(of: image) : .init() }
         if record.isLayer {
             // It may not have been restored yet.
-            do { return try await host.usage(of: record.id) } catch  where error.code == .notFound { return .init() }
+            do { return try await host.usage(of: record.id) } catch {
+                guard error.code == .notFound else { throw error }
+                return .init()
+            }
         }
         switch record.kind {
         case .committed: return record.usage

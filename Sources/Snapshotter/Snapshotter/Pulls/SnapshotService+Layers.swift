@@ -45,7 +45,7 @@ extension SnapshotService {
         guard let image = record.image, await reuse?.mayLackCredentials(for: record.name) == true else { return }
         do throws(SnapshotError) {
             if try await record.isLayer ? host.mountLayers([record.id]) : host.isComplete(image) { return }
-        } catch  where error.code == .notFound {}
+        } catch { if error.code != .notFound { throw error } }
         throw SnapshotError(
             .unavailable, "the layer is incomplete, and chunkd was not running when this pull began: pull it again")
     }
