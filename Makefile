@@ -59,7 +59,7 @@ BUILT ?= .build/release
 	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel arm64 try-arm64 install uninstall clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 deps: ## install the distribution packages needed to build and test; lists them first and removes nothing (root)
 	@scripts/install-deps build run test package push lint
@@ -116,7 +116,7 @@ arm64: deps-arm64 ## cross-build programs for try-arm64, with Debian's Swift (ro
 	@scripts/cross-build $(PROGRAMS)
 
 try-arm64: release arm64 deps-test ## read images from this machine on emulated arm64 nodes with pages of 4 and 16 KiB (root)
-	@scripts/contained --isolate 3000 Tests/Chaos/arm64/run
+	@for size in 4 16; do scripts/contained --isolate 1500 Tests/Chaos/arm64/run $$size; done
 
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
