@@ -7,8 +7,8 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-# Eviction begins 4 GiB above quota.minFree, and the jobs that run at once write up to 8 GiB.
-MIN_FREE_PERCENT, HEADROOM = 15, 12 << 30
+# Holders stop copying 4 GiB and one point above quota.minFree, and the jobs that run at once write up to 8 GiB.
+MIN_FREE_PERCENT, HEADROOM = 15, 16 << 30
 MAX_SIZE = 64 << 30
 REPLACED = (Path("/tmp"), Path("/var/tmp"))
 

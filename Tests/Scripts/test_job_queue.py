@@ -46,7 +46,7 @@ class QueueTests(unittest.TestCase):
 
     @unittest.skipUnless(job_queue.can_isolate(), "needs root")
     def test_on_a_nearly_full_disk_jobs_get_an_empty_one(self):
-        self.assertEqual([scratch_disk.is_too_full(250 << 30, free << 30) for free in (42, 60)], [True, False])
+        self.assertEqual([scratch_disk.is_too_full(250 << 30, free << 30) for free in (42, 52, 60)], [True, True, False])
         self.enterContext(mock.patch.object(scratch_disk, "is_needed", return_value=True))
         self.enterContext(mock.patch.object(scratch_disk, "MAX_SIZE", 64 << 20))
         command = "cd /; [ $(df --output=source /tmp /var/tmp | grep -c ^/dev/loop) = 2 ]; [ -z $(ls /tmp) ]; [ -k /var/tmp ]"
