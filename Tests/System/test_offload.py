@@ -70,8 +70,9 @@ def test_new_node_takes_the_base_from_a_peer(fleet, registry, repository, discar
     first.containerd.collect_garbage()
     assert (first.content / old.layers[0].digest.removeprefix("sha256:")).exists() != discards_layers
     assert copies(registry, new, fleet.add(mirror_only=True)) < 0.05
+    pulled = [[f"{registry.host}/{name}"] for name in (repository, "unpacked/pause")]
     for view in ("images", "stat", "residency"):
-        assert [image["references"] for image in first.request(f"/v1/{view}")["images"]] == [[f"{registry.host}/{repository}"]]
+        assert sorted(image["references"] for image in first.request(f"/v1/{view}")["images"]) == pulled, view
 
 
 @pytest.mark.long
