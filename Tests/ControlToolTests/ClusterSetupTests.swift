@@ -85,6 +85,18 @@ import Testing
         #expect(try Directory.names(files.path + "/c") == ["config.yaml"])
     }
 
+    @Test(arguments: [false, true]) func aRenewalDropsTheHolderRoleOnlyWithoutABudget(hasBudget: Bool) async throws {
+        try files.write("a/config.yaml", hasBudget ? "cluster:\n  retain: 1GiB\n" : "# none\n")
+        #expect(try await run(on: "a", "init", "--name", "a").status == 0)
+        #expect(try await run(on: "a", "init", "--holder").status == 0)
+        #expect(try await run(on: "a", "init", "--holder").status == 0)
+        let old: String = text("a/cluster/node.crt")
+        let renewed: ChunkctlRun = try await run(on: "a", "init")
+        let isKept: Bool = text("a/cluster/node.crt") == old
+        #expect(isKept == hasBudget)
+        #expect(renewed.errors.contains("--holder") == hasBudget)
+    }
+
     @Test func aRenewedKeyKeepsItsOwnerAndMode() async throws {
         let (pki, out): (String, String) = (files.path + "/pki", files.path + "/tls")
         _ = try await ChunkctlRun.run("pki", "init", pki, "--trust-domain", "lab.example")

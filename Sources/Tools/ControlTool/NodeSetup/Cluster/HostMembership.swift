@@ -83,6 +83,7 @@ struct HostMembership: Sendable {
                 "conflict", "this host belongs to a cluster with another CA",
                 hint: "to leave that cluster, remove \(identityDirectory) and cluster.seeds in \(configFile)")
         }
+        try checkKeepsHolderRole(bundle)
         let edit: (old: [UInt8], new: [UInt8]) = try configuration(
             trustDomain: report.trustDomain ?? "", seeds: bundle.seeds)
         try Self.makeDirectory(identityDirectory)
@@ -92,6 +93,23 @@ struct HostMembership: Sendable {
         try EditedFile(certificateFile).write(Array(bundle.certificate.utf8), mode: 0o644)
         if edit.new != edit.old { try EditedFile(configFile).write(edit.new, mode: 0o644) }
         return report
+    }
+
+    /// A holder that loses the role drops its private images.
+    private func checkKeepsHolderRole(_ bundle: JoinBundle) throws {
+        guard settings.cluster.retainBytes > 0,
+            let certificate: [UInt8] = try EditedFile(certificateFile).read(limit: JoinBundle.maxBytes),
+            let key: [UInt8] = try EditedFile(keyFile).read(limit: JoinBundle.maxBytes)
+        else { return }
+        let trusted = try TrustBundle(pem: Array(bundle.ca.utf8))
+        // Damaged files have no role, and must be replaceable.
+        let old: TrustBundle.Leaf? = try? trusted.verify(certificate: certificate, key: key)
+        let new: TrustBundle.Leaf = try trusted.verify(
+            certificate: Array(bundle.certificate.utf8), key: Array(bundle.key.utf8))
+        guard old?.isHolder == true, !new.isHolder else { return }
+        throw ToolError(
+            "conflict", "this host is a certified holder, and would drop its private images with the new certificate",
+            hint: "repeat chunkctl cluster init or invite with --holder, or first unset cluster.retain")
     }
 
     private var hasAuthority: Bool { Directory.exists(authorityDirectory + "/ca.crt") }
