@@ -6,6 +6,8 @@ from fleet.scene import MEBIBYTE, equal
 from fleet.test_access import forge
 from rig.memory_registry import LOGIN
 
+from .pools import eventually
+
 pytestmark = pytest.mark.long
 
 
@@ -45,6 +47,20 @@ def test_member_that_declares_a_budget(pools):
     equal(member.images(), {})
     known = str(pools.view(member)) + (member.directory / "chunkd.log").read_text()
     assert "victim" not in known and image.manifest not in known, known
+
+
+def test_missing_certification_is_explained(pools):
+    def check(node):
+        return next(row for row in node.request("/v1/doctor")["checks"] if row["name"] == "holder")
+
+    first, second = pools.add_holders(2, is_certified=False, registries=pools.login())
+    image = pools.app("private/app", 1)
+    pools.check_not_retainable(first, image.reference, "no holder is certified")
+    assert "public images only" in check(first)["found"], check(first)
+    first.certify_as_holder()
+    eventually("the other budget is unused", lambda: check(second), lambda row: row["status"] == "warn" and "--holder" in row["advice"])
+    equal(check(first)["found"], "certified for private images")
+    pools.retain(first, image.reference)
 
 
 @pytest.mark.parametrize("has_secret", [False, True])

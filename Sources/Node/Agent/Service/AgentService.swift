@@ -71,7 +71,8 @@ package final class AgentService: ControlService {
             registries: RegistryDoctor(
                 registry: node.registry, catalogue: node.catalogue, mirrored: mirrored,
                 needsLogins: !gate.isAbsent || settings.mirror.usesNodeCredentials),
-            stateDirectory: settings.stateDirectory, gateSocket: settings.gateSocket)
+            stateDirectory: settings.stateDirectory, gateSocket: settings.gateSocket,
+            isHolder: settings.cluster.retainBytes > 0)
     }
 
     /// Runs a call. Turns every error into a `ControlError`.

@@ -26,6 +26,22 @@ enum ClusterDoctor {
         return checks
     }
 
+    static let certifyHolder: String =
+        "on hosts, renew each holder's certificate with --holder: chunkctl cluster init, cluster invite and join, or pki issue --force"
+
+    /// For a node with a retention budget.
+    static func holderCheck(areHoldersCertified: Bool, isAdmitted: Bool) -> DoctorCheck {
+        guard isAdmitted else {
+            return DoctorCheck(
+                name: "holder", status: .warn,
+                found: "cluster.retain is unused, since only other holders are certified",
+                advice: certifyHolder)
+        }
+        let found: String =
+            areHoldersCertified ? "certified for private images" : "public images only: not certified with --holder"
+        return DoctorCheck(name: "holder", status: .ok, found: found)
+    }
+
     /// Release 0.1.0 counted only chunks under these names. It is no warning, since nothing on the node would clear one.
     private static let peerBytes = DoctorCheck(
         name: "peer bytes", status: .ok,

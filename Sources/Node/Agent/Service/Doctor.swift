@@ -21,6 +21,7 @@ struct Doctor {
     let registries: RegistryDoctor
     let stateDirectory: String
     let gateSocket: String
+    let isHolder: Bool
 
     /// Free bytes below which the doctor warns, since the cache is about to take space that others need.
     private static let lowSpace: UInt64 = 1 << 30
@@ -50,6 +51,10 @@ struct Doctor {
         if let check = snapshotCheck() { checks.append(check) }
         if counters != nil { checks.append(await outageCheck()) }
         if let cluster { checks += ClusterDoctor.checks(cluster.peers(), denied: cluster.deniedCount) }
+        if isHolder, let holders: HolderSelection = cluster?.retention.selection() {
+            checks.append(
+                ClusterDoctor.holderCheck(areHoldersCertified: holders.areCertified, isAdmitted: holders.admitsOwn))
+        }
         return DoctorReply(checks: checks + (await registries.checks()))
     }
 

@@ -68,6 +68,7 @@ final class Retainer: Sendable {
             while true {
                 let state: RetentionProgress = await service.progress(of: image)
                 guard let reason = state.obstacle else { return state }
+                wait.areHoldersCertified = await service.areHoldersCertified
                 try wait.check(reason, now: .now - start)
                 progress(ProgressReport(RetentionWait.phase(reason), done: state.doneBytes, of: state.totalBytes))
                 try await Task.sleep(for: Self.pollInterval)

@@ -6,6 +6,7 @@ struct RetentionWait {
     /// A refusal may predate the request, and a node that has just started may not know the holders yet.
     static let timeout: Duration = .seconds(10)
 
+    var areHoldersCertified: Bool = true
     private let reference: String
     private let hasIndexer: Bool
     private var refusedSince: Duration?
@@ -34,10 +35,9 @@ struct RetentionWait {
         return switch reason {
         case .noHolders: error(.conflict, "the cluster has no holders", "set cluster.retain on nodes that stay")
         case .unshared: error(.conflict, "it is in cluster.unshared")
-        case .unauthorized:
-            error(
-                .unauthorized, "the holders may not pull it",
-                "give them their own credentials, and on hosts a certificate from chunkctl pki issue --holder")
+        case .unauthorized where !areHoldersCertified:
+            error(.unauthorized, "no holder is certified for private images", ClusterDoctor.certifyHolder)
+        case .unauthorized: error(.unauthorized, "the holders may not pull it", "give them their own credentials")
         case .noSpace: error(.noSpace, "the holders have no room for it", "raise cluster.retain, or add holders")
         case .noIndex where !hasIndexer: error(.conflict, "it has no lazy index", "set indexer.address")
         default: nil

@@ -20,6 +20,8 @@ package final class RetentionService {
     /// The same while no holder is copying. It covers the takeover of a failing holder's share.
     private nonisolated static let idleTimeout: Duration = .seconds(45)
 
+    /// Whether the holders may learn of private images.
+    package private(set) var areHoldersCertified: Bool = false
     /// Nil without a budget.
     let holder: Holder?
     /// Also nil if only other holders are certified.
@@ -157,6 +159,7 @@ package final class RetentionService {
         let holders: [NodeRecord] = selection.members
         admitted = selection.admitsOwn ? self.holder : nil
         hasHolders = !holders.isEmpty
+        areHoldersCertified = selection.areCertified
         contacts = holders.filter { $0.name != cluster.own }.reduce(into: [:]) { all, record in
             all[record.name] =
                 contacts[record.name].flatMap { $0.boot == record.boot ? $0 : nil } ?? HolderContact(boot: record.boot)
