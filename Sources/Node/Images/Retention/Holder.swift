@@ -98,9 +98,14 @@ final class Holder {
     /// Runs until it is cancelled.
     func run() async {
         var known: (own: NodeRecord, planner: RetentionPlanner)?
+        var wereCertified: Bool = false
         while !Task.isCancelled {
             let seen: UInt64 = images.changes.generation
             let own: NodeRecord = peers.own
+            let areCertified: Bool = peers.selection().areCertified
+            // Holders without the role would count as absent, and keep their shares for the grace period.
+            if areCertified, !wereCertified { known = nil }
+            wereCertified = areCertified
             // The name and the zone may become known after the start.
             var planner: RetentionPlanner =
                 known.flatMap { $0.own.name == own.name && $0.own.zone == own.zone ? $0.planner : nil }
