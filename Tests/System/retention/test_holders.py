@@ -72,7 +72,9 @@ def test_share_outlasts_containerds_removal(pools, budget):
     pools.run(holders[0], image)
     holders[0].await_attestations(image)
     for holder in holders[1:]:
-        pools.run(holder, image)
+        holder.containerd.pull(image)
+        with holder.containerd.container(image) as container:
+            pools.check_files(container.root, image)
     pools.await_state(image.manifest)
     pools.registry.sent.clear()
     for holder in holders:

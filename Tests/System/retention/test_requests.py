@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import uuid
 from contextlib import closing
 from pathlib import Path
 
@@ -50,7 +51,7 @@ def test_preheat_entry_follows_its_tag(pools):
 def publish(pools, mebibytes, access):
     files = {"config.json": b"{}", WEIGHTS: pools.random.randbytes(mebibytes * MEBIBYTE + 1)}
     # The stand-in caches digests by path, across tests.
-    directory = pools.fleet.directory / f"model-{access}-{mebibytes}"
+    directory = pools.fleet.directory / f"model-{uuid.uuid4()}"
     directory.mkdir()
     for name, content in files.items():
         (directory / name).write_bytes(content)
@@ -112,3 +113,11 @@ def test_gated_model(pools):
     pools.night()
     pools.check_not_retainable(stranger, reference, "gated")
     check_model(pools, reference, files, hub=hub)
+
+
+def test_callers_token_on_a_holder(pools, monkeypatch):
+    """The model is on the holder, unmounted, but only its caller may pull it."""
+    (holder,), (reference, _) = pools.add_holders(1), publish(pools, 2, "gated")
+    monkeypatch.setenv("HF_TOKEN", TOKEN)
+    holder.text("prefetch", reference)
+    pools.check_not_retainable(holder, reference, "may not pull")
