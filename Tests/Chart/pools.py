@@ -35,8 +35,8 @@ def check_moves_without_hooks() -> None:
     pool = "--set=mirror.nodes.label=pool,mirror.nodes.values={a}"
     expect("hooks.enabled" in template(None, CHART, pool).stderr, "a pool is rendered without a choice of hooks")
     APIServer.nodes = [node({"pool": "a"})]
-    APIServer.pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "agent", "namespace": "chunkd"}, "status": {"phase": "Running"},
-                       "spec": {"nodeName": "node", "containers": [{"name": "gate"}]}}]
+    APIServer.pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "agent", "namespace": "chunkd"},
+                       "status": {"phase": "Running"}, "spec": {"nodeName": "node", "containers": [{"name": "gate"}]}}]
     with api_server() as server:
         for move in pool, "--set=mirrorOnly=true":
             expect("drain it" in template(server, CHART, move, "--set=hooks.enabled=false").stderr, f"{move} stalls lazy pods")
