@@ -25,9 +25,6 @@
 // FAN_DENY_ERRNO: the errno in the top byte of the response. Legal: EPERM EIO EBUSY ETXTBSY EAGAIN ENOSPC EDQUOT.
 #define CLINUX_FAN_DENY_ERRNO(err) (CLINUX_FAN_DENY | ((uint32_t)(err) & 0xffu) << 24)
 
-// The kernel's O_LARGEFILE (0 in 64-bit libc headers): without it, an event on a file over 2 GiB fails with EOVERFLOW.
-#define CLINUX_O_LARGEFILE 0100000
-
 struct clinux_fan_event {
     uint32_t event_len;
     uint8_t vers;
