@@ -1,11 +1,12 @@
 """What skeletons add to a lazy start of the Python image."""
 
 import shutil
+import statistics
 from pathlib import Path
 
 import rig
 from bench import Bench
-from report import Run
+from report import Run, result
 from rig.shaped import DISTANT_GIGABIT
 from runtime import Runtime
 from testbed import Testbed
@@ -33,8 +34,10 @@ def starts(bench: Bench, has_skeletons: bool) -> list[Run]:
         testbed.wait_until_complete(FIRST)
         testbed.limit_link(LATER, "1gbit")
         later = Runtime(testbed, LATER, "chunkd").cold_start(image)
-        if ("no skeletons" in (testbed.node_directory(LATER) / "gate.log").read_text()) == has_skeletons:
-            raise rig.Failed(f"expected a node {'with' if has_skeletons else 'without'} skeletons")
+        for node in (FIRST, LATER):
+            log = (testbed.node_directory(node) / "gate.log").read_text()
+            if ("skeleton built" in log and "skeleton not built" not in log and "no skeletons" not in log) != has_skeletons:
+                raise rig.Failed(f"expected node {node} {'with' if has_skeletons else 'without'} skeletons")
     return [first, later]
 
 
@@ -42,3 +45,7 @@ def measure(bench: Bench) -> None:
     runs = {side: starts(bench, side) for side in ((True, False) if bench.round % 2 else (False, True))}
     for name, run, baseline in zip(("first", "later"), runs[True], runs[False], strict=True):
         bench.record(name, run, baseline)
+        pairs = bench.samples[name]
+        seconds, without = (statistics.mean(pair[side]["seconds"] for pair in pairs) for side in ("chunkd", "baseline"))
+        result(f"added to the {name} start", 100 * (seconds / without - 1), "≤ 10 %",
+               f"{seconds:.2f} s instead of {without:.2f} s, means of {len(pairs)}")
