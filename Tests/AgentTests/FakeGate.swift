@@ -348,7 +348,7 @@ final class FakeGate: Sendable {
             case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
                 .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons,
-                .showSnapshot, .removeRecord:
+                .showSnapshot, .removeRecord, .findLease:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]
             }
         }

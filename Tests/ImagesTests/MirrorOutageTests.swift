@@ -14,26 +14,45 @@ struct MirrorOutageTests {
         return outage
     }
 
+    private func isHidden(_ outage: MirrorOutage, began: Int, now: Int, hasSameLayer: Bool = true) -> Bool {
+        var outage = outage
+        return outage.mayHaveHidden(pullOfAge: .seconds(now - began), at: start + .seconds(now)) {
+            $0 == pull && hasSameLayer
+        }
+    }
+
     @Test func afterAStartOnlyAPullThatTheMirrorSawIsKnown() {
         var outage = running(seconds: 2)
-        let now = start + .seconds(2)
-        #expect(outage.mayHaveHidden(at: now) { _ in true })
-        outage.note(pull, at: now)
-        #expect(!outage.mayHaveHidden(at: now) { $0 == pull })
-        #expect(outage.mayHaveHidden(at: now) { $0 != pull })
+        #expect(isHidden(outage, began: 1, now: 2))
+        outage.note(pull, at: start + .seconds(2))
+        #expect(!isHidden(outage, began: 1, now: 2))
+        #expect(isHidden(outage, began: 1, now: 2, hasSameLayer: false))
     }
 
     @Test func aRunningAgentMissesNoPull() {
-        #expect(!running(seconds: 20).mayHaveHidden(at: start + .seconds(21)) { _ in false })
+        #expect(!isHidden(running(seconds: 20), began: 20, now: 21))
+    }
+
+    @Test(arguments: [2, 600]) func neitherTimeNorAnotherPullClearsOneThatBeganInTheOutage(now: Int) {
+        var outage = running(seconds: now)
+        outage.note(pull, at: start + .seconds(now))
+        #expect(isHidden(outage, began: -1, now: now))
     }
 
     @Test func aFreezeCountsBeforeAndAfterTheNextTick() {
         var outage = running(seconds: 0)
         outage.note(pull, at: start)
         for second in 1...60 { outage.tick(at: start + .seconds(second)) }
-        let now = start + .seconds(70)
-        #expect(outage.mayHaveHidden(at: now) { _ in true })
-        outage.tick(at: now)
-        #expect(outage.mayHaveHidden(at: now) { _ in true })
+        #expect(isHidden(outage, began: 70, now: 70))
+        outage.tick(at: start + .seconds(70))
+        #expect(isHidden(outage, began: 70, now: 70))
+    }
+
+    @Test func onlyAPullThatTheMirrorSawBeforeAFreezeOutlastsIt() {
+        var outage = running(seconds: 60)
+        outage.note(pull, at: start + .seconds(59))
+        #expect(!isHidden(outage, began: 58, now: 600))
+        #expect(isHidden(outage, began: 58, now: 600, hasSameLayer: false))
+        #expect(isHidden(outage, began: 65, now: 600))
     }
 }

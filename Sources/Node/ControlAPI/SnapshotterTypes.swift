@@ -61,13 +61,15 @@ package struct PulledImageReply: Codable, Equatable, Sendable {
 package struct ReusedLayerRequest: Codable, Equatable, Sendable {
     /// Its chain ID.
     package var chain: String
+    /// When the pull began, in Unix seconds. The default is now.
+    package var beganAt: Double?
 }
 
 /// Answer to `POST /v1/reused-layers`.
 package struct ReusedLayerReply: Codable, Equatable, Sendable {
     /// Whether the agent keeps the credentials of pulls through its mirror.
     package var keepsCredentials: Bool
-    /// Whether it does, has just returned from an outage, and has seen no pull with this layer since.
+    /// Whether it does, and this pull may have bypassed the mirror during an outage of the agent.
     package var mayHaveMissedPull: Bool
 
     package init(keepsCredentials: Bool, mayHaveMissedPull: Bool) {

@@ -72,9 +72,7 @@ final class SnapshotterProgram: ServingProgram {
                 "the disk is full: containers cannot be created; restart chunksnap when there is space",
                 metadata: ["directory": "\(stateDirectory)", "reason": "\(reason)"])
         }
-        let reuse = LayerReuse(
-            controlSocket: node.agent.socket.path, probe: node.probe, directory: stateDirectory + "/snapshotter",
-            logger: logger)
+        let reuse = LayerReuse(node: node, directory: stateDirectory + "/snapshotter", logger: logger)
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, reuse: reuse, now: now
         )

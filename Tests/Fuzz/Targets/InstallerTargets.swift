@@ -1,3 +1,4 @@
+import ChunkCore
 import Containerd
 import Installer
 import NodePlan
@@ -10,6 +11,7 @@ let installerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(
         name: "image-links",
         run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0), ReuseReply(json: $0)) }),
+    FuzzTarget(name: "lease-list", run: { _ = GateProtocol.ContainerdLease.creation(inList: $0[...]) }),
 ]
 
 @Sendable private func fuzzBusMessage(_ bytes: [UInt8]) {

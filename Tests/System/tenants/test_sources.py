@@ -274,9 +274,10 @@ def test_without_agent_on_host(side):
     return pull_without_agent(side, on_kubernetes=False)
 
 
-def pull_around_outage(side, image, password, ends_in_outage):
+def pull_around_outage(side, image, password, ends_in_outage, after_outage=lambda: None):
     """A pull begins while the agent is down. Like the kubelet, this repeats it if it fails: `interrupted-pull`."""
     if not side.node:
+        after_outage()
         return side.pull(image, password)
     registry = side.registry
     registry.has_arrived, registry.may_continue = threading.Event(), threading.Event()
@@ -288,6 +289,7 @@ def pull_around_outage(side, image, password, ends_in_outage):
             if ends_in_outage:
                 registry.may_continue.set()
                 pull.result()
+        after_outage()
         registry.may_continue.set()
         return pull.result() or side.pull(image, password)
 
@@ -311,6 +313,21 @@ def test_new_token_in_restart(side):
         side.registry.passwords[image.repository] = "next job"
         assert pull_around_outage(side, image, "next job", ends_in_outage=False)
     return side.read(image)
+
+
+@as_on_overlayfs
+def test_overtaken_in_restart(side):
+    """A pull has bypassed the mirror. Before it reaches the layers, the mirror sees another tenant's pull of them."""
+    staged = side.push("staging", side.layers(), is_indexed=True)
+    promoted = side.copy(staged, "private/production")
+
+    def overtake():
+        assert side.pull(staged)
+
+    with side.first(staged):
+        assert pull_around_outage(side, promoted, LOGIN["password"], ends_in_outage=False, after_outage=overtake)
+        del side.registry.content[staged.repository]
+    return side.read(promoted)
 
 
 @as_on_overlayfs

@@ -11,13 +11,14 @@ extension GateProtocol {
 
         /// Nil unless both names have 1 to `maxNameBytes` visible ASCII characters.
         package init?(namespace: String, snapshotter: String, chain: Digest) {
-            for name in [namespace.utf8, snapshotter.utf8] {
-                guard (1...Self.maxNameBytes).contains(name.count), name.allSatisfy({ (0x21...0x7E).contains($0) })
-                else { return nil }
-            }
+            guard [namespace, snapshotter].allSatisfy(Self.isName) else { return nil }
             self.namespace = namespace
             self.snapshotter = snapshotter
             self.chain = chain
+        }
+
+        static func isName(_ text: String) -> Bool {
+            (1...maxNameBytes).contains(text.utf8.count) && text.utf8.allSatisfy { (0x21...0x7E).contains($0) }
         }
     }
 }

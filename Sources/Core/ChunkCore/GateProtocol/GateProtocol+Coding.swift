@@ -12,7 +12,7 @@ extension GateProtocol {
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
             mapLayers, awaitDeletion, endPull, resumeFile, removeRecord, awaitSkeletons, showSnapshot
-        case findReads
+        case findReads, findLease
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -135,6 +135,11 @@ extension GateProtocol {
             out = header(.removeRecord, number)
             out.integer(process)
             out.record(record)
+        case .findLease(let process, let lease):
+            out = header(.findLease, number)
+            out.integer(process)
+            out.string(lease.namespace)
+            out.string(lease.id)
         case .keepImages: out = header(.keepImages, number)
         case .findLayer(let manifest, let chain):
             out = header(.findLayer, number, manifest)
@@ -229,6 +234,7 @@ extension GateProtocol {
         case .openPull: request = .openPull(manifest: try reader.sha256())
         case .endPull: request = .endPull(manifest: try reader.sha256())
         case .removeRecord: request = .removeRecord(process: try reader.u32(), try reader.record())
+        case .findLease: request = .findLease(process: try reader.u32(), try reader.lease())
         case .keepImages: request = .keepImages
         case .findLayer: request = .findLayer(manifest: try reader.sha256(), chain: try reader.sha256())
         case .addLayer:

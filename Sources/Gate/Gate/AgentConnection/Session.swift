@@ -198,7 +198,7 @@ struct AgentServer: Sendable {
             if !isQueued { refuseForNow(number) }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain, .findLayer,
             .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons, .showSnapshot,
-            .removeRecord:
+            .removeRecord, .findLease:
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.
             outbox.send(.refused(EPERM, "only chunksnap may request snapshots of containers"), number: number)

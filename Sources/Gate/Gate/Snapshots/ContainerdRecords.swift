@@ -2,8 +2,8 @@ import ChunkCore
 import Glibc
 import LinuxSystem
 
-/// Makes containerd forget a pending layer, for chunksnap, which may not open containerd's socket:
-/// docs/internals/formats/snapshots.md, "Pending layers". This is the gate's only call to containerd.
+/// The gate's two calls to containerd, for chunksnap, which may not open containerd's socket:
+/// docs/internals/formats/snapshots.md, "Pending layers" and "Reused layers".
 final class ContainerdRecords: Sendable {
     /// containerd may take seconds, so these calls share no thread with others.
     private let threads = WorkerPool("containerd", threads: 0...4, capacity: 256)
@@ -20,8 +20,22 @@ final class ContainerdRecords: Sendable {
         threads.add { _ in
             do throws(SystemError) {
                 let socket: File = try Self.connect(to: process)
-                if let record { try Self.remove(record, on: socket) }
+                // A record that is gone already is as good, and one that stays fails the pull with containerd's error.
+                if let record { _ = try Self.call(Self.request(record), on: socket) }
                 answer(.done())
+            } catch { answer(.refused(error.errno, "\(error)")) }
+        }
+    }
+
+    /// False if the queue is full.
+    func find(_ lease: GateProtocol.ContainerdLease, process: UInt32, _ answer: @escaping SnapshotAnswer) -> Bool {
+        threads.add { _ in
+            do throws(SystemError) {
+                let list: ArraySlice<UInt8> = try Self.call(Self.request(lease), on: try Self.connect(to: process))
+                guard let time = GateProtocol.ContainerdLease.creation(inList: list) else {
+                    throw SystemError(ENOENT, "find lease", lease.id)
+                }
+                answer(.done(time))
             } catch { answer(.refused(error.errno, "\(error)")) }
         }
     }
@@ -65,20 +79,29 @@ final class ContainerdRecords: Sendable {
 
     // MARK: - The call
 
-    /// One gRPC call is a few fixed frames of HTTP/2 (RFC 9113), with literal header fields (RFC 7541, 6.2.2).
     static func request(_ record: GateProtocol.ContainerdRecord) -> [UInt8] {
-        // Every text is shorter than 127 bytes, so each length takes one byte.
-        func text(_ value: String) -> [UInt8] { [UInt8(value.utf8.count)] + value.utf8 }
+        let message: [UInt8] = [0x0A] + text(record.snapshotter) + [0x12] + text("\(record.chain)")
+        return request("snapshots.v1.Snapshots/Remove", in: record.namespace, message)
+    }
+
+    private static func request(_ lease: GateProtocol.ContainerdLease) -> [UInt8] {
+        request("leases.v1.Leases/List", in: lease.namespace, [0x0A] + text("id==\"\(lease.id)\""))
+    }
+
+    /// Every text is shorter than 127 bytes, so its length takes one byte.
+    private static func text(_ value: String) -> [UInt8] { [UInt8(value.utf8.count)] + value.utf8 }
+
+    /// One gRPC call is a few fixed frames of HTTP/2 (RFC 9113), with literal header fields (RFC 7541, 6.2.2).
+    private static func request(_ method: String, in namespace: String, _ message: [UInt8]) -> [UInt8] {
         func length(_ bytes: [UInt8]) -> [UInt8] { [0, UInt8(bytes.count >> 8), UInt8(bytes.count & 0xFF)] }
         func frame(type: UInt8, flags: UInt8, stream: UInt8, _ body: [UInt8]) -> [UInt8] {
             length(body) + [type, flags, 0, 0, 0, stream] + body
         }
         let fields: [(name: String, value: String)] = [
-            (":method", "POST"), (":scheme", "http"), (":path", "/containerd.services.snapshots.v1.Snapshots/Remove"),
+            (":method", "POST"), (":scheme", "http"), (":path", "/containerd.services.\(method)"),
             (":authority", "containerd"), ("content-type", "application/grpc"), ("te", "trailers"),
-            ("containerd-namespace", record.namespace),
+            ("containerd-namespace", namespace),
         ]
-        let message: [UInt8] = [0x0A] + text(record.snapshotter) + [0x12] + text("\(record.chain)")
         return [
             Array("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".utf8), frame(type: 4, flags: 0, stream: 0, []),
             frame(type: 1, flags: 4, stream: 1, fields.flatMap { [0] + text($0.name) + text($0.value) }),
@@ -86,17 +109,17 @@ final class ContainerdRecords: Sendable {
         ].flatMap(\.self)
     }
 
-    /// Returns when containerd has responded. The status is not read: a record that is gone already is as good, and one
-    /// that stays makes the pull fail with containerd's own error.
-    private static func remove(_ record: GateProtocol.ContainerdRecord, on socket: File) throws(SystemError) {
-        let bytes: [UInt8] = request(record)
+    /// Returns the response's message, which is empty after an error.
+    private static func call(_ bytes: [UInt8], on socket: File) throws(SystemError) -> ArraySlice<UInt8> {
+        var data: [UInt8] = []
         try retrying("send", "containerd") { send(socket.descriptor, bytes, bytes.count, Int32(MSG_NOSIGNAL)) }
         for _ in 0..<maxFrames {
             let header: [UInt8] = try receive(9, from: socket)
             guard header[0] == 0 else { break }
-            _ = try receive(Int(header[1]) << 8 | Int(header[2]), from: socket)
-            // The trailers are a HEADERS frame with END_STREAM.
-            if header[3] == 1, header[4] & 1 == 1 { return }
+            let body: [UInt8] = try receive(Int(header[1]) << 8 | Int(header[2]), from: socket)
+            if header[3] == 0 { data += body }
+            // The trailers are a HEADERS frame with END_STREAM. A flag and a length precede the message.
+            if header[3] == 1, header[4] & 1 == 1 { return data.dropFirst(5) }
         }
         throw SystemError(EPROTO, "receive", "containerd")
     }

@@ -132,6 +132,7 @@ final class SnapshotterServer: Sendable {
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         case .removeRecord(let process, let record): isQueued = records.take(process: process, record, answer)
+        case .findLease(let process, let lease): isQueued = records.find(lease, process: process, answer)
         default:
             return answer(.refused(EPERM, "only chunkd may request this"))
         }

@@ -103,7 +103,8 @@ package final class AgentService: ControlService {
             throw ControlError(.invalidRequest, "the chain is not a digest")
         }
         return ReusedLayerReply(
-            keepsCredentials: pulls.keepsCredentials, mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain))
+            keepsCredentials: pulls.keepsCredentials,
+            mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt))
     }
     package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         guard let image = try? Reference(request.reference), image.digest != nil else {

@@ -1,13 +1,15 @@
-/// The last time at which pulls could bypass the mirror, because the agent was not running or was frozen, and the pulls
-/// that the mirror has seen since. A value.
+/// The last period in which pulls could bypass the mirror, because the agent was not running or was frozen, and the
+/// pulls that the mirror has seen. A value.
 struct MirrorOutage {
     /// The interval at which a running agent calls `tick`.
     static let tickInterval: Duration = .seconds(1)
     /// The watchdog bypasses a mirror that has been silent for this long.
     private static let silence: Duration = .seconds(3)
-    /// Time in which a pull that has bypassed the mirror gets from its first request to its layers.
+    /// Time in which the mirror listens again, and the watchdog returns it to containerd's hosts.
     private static let aftermath: Duration = .seconds(15)
 
+    /// Nil for the outage before this process started.
+    private var began: ContinuousClock.Instant?
     private var ended: ContinuousClock.Instant
     private var lastTick: ContinuousClock.Instant
     private var seen: [PullSourceTable.Key: ContinuousClock.Instant] = [:]
@@ -18,20 +20,26 @@ struct MirrorOutage {
     }
 
     mutating func tick(at now: ContinuousClock.Instant) {
-        // A pull that the mirror saw just before a pause may continue after it.
-        let oldest: ContinuousClock.Instant = lastTick - Self.aftermath
-        seen = seen.filter { $0.value >= oldest }
-        if now - lastTick >= Self.silence { ended = now }
+        if now - lastTick >= Self.silence { (began, ended) = (lastTick, now) }
         lastTick = now
     }
 
     mutating func note(_ pull: PullSourceTable.Key, at now: ContinuousClock.Instant) {
-        if seen.count < PullSourceTable.maxPulls || seen[pull] != nil { seen[pull] = now }
+        seen[pull] = now
+        if seen.count > PullSourceTable.maxPulls, let oldest = seen.min(by: { $0.value < $1.value }) {
+            seen[oldest.key] = nil
+        }
     }
 
     /// Whether a running pull may have bypassed the mirror. `couldBe` says whether it could be a given one.
-    func mayHaveHidden(at now: ContinuousClock.Instant, unless couldBe: (PullSourceTable.Key) -> Bool) -> Bool {
-        let isRecent: Bool = now - ended < Self.aftermath || now - lastTick >= Self.silence
-        return isRecent && !seen.keys.contains(where: couldBe)
+    mutating func mayHaveHidden(
+        pullOfAge age: Duration, at now: ContinuousClock.Instant, unless couldBe: (PullSourceTable.Key) -> Bool
+    ) -> Bool {
+        tick(at: now)
+        let start: ContinuousClock.Instant = now - age
+        guard start < ended + Self.aftermath else { return false }
+        // What the mirror has seen since then may be another tenant's pull of the same layer.
+        if start < ended, start >= began ?? start { return true }
+        return !seen.contains { $0.value >= start - Self.aftermath && couldBe($0.key) }
     }
 }

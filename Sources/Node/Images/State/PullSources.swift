@@ -20,6 +20,8 @@ package final class PullSources {
     private static let maintenanceInterval: Duration = .seconds(10)
     /// Time in which containerd's images are reported: two intervals of `PulledImages`, and a second.
     private static let reportsWait: Duration = .seconds(7)
+    /// Seconds after which containerd ends a pull's lease.
+    private static let maxPullAge: Double = 86400
 
     private let dependencies: ImageDependencies
     private let table: ImageTable
@@ -96,9 +98,11 @@ package final class PullSources {
     }
 
     /// Whether a running pull of this snapshot may have bypassed the mirror with credentials that the agent would keep.
-    package func mayHaveMissedPull(of chain: Digest) -> Bool {
-        keepsCredentials
-            && outage.mayHaveHidden(at: .now) { key in
+    /// - Parameter beganAt: in Unix seconds; nil for now.
+    package func mayHaveMissedPull(of chain: Digest, beganAt: Double?) -> Bool {
+        let age: Double = beganAt.map { min(max(0, WallClock.seconds - $0), Self.maxPullAge) } ?? 0
+        return keepsCredentials
+            && outage.mayHaveHidden(pullOfAge: .seconds(age), at: .now) { key in
                 sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
             }
     }

@@ -32,8 +32,7 @@ final class CallHandler: ChannelInboundHandler {
         case .head(let head):
             path = head.uri
             containerd = head.headers.first(name: "containerd-namespace").map {
-                ContainerdCaller(
-                    process: process, namespace: $0, hasLease: head.headers.contains(name: "containerd-lease"))
+                ContainerdCaller(process: process, namespace: $0, lease: head.headers.first(name: "containerd-lease"))
             }
         case .body(var part):
             isTooLong = isTooLong || request.readableBytes + part.readableBytes > Self.maxRequest

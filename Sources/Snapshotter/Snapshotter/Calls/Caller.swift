@@ -42,9 +42,11 @@ package struct ContainerdCaller: Equatable, Sendable {
     package var namespace: String
     /// containerd's own pulls and containers have a lease. Its statistics have none, and those of its clients, such as
     /// Docker, are not passed on.
-    package var hasLease: Bool
+    package var lease: String?
     /// Its name for this plugin.
     package var snapshotter: String = ""
+
+    var hasLease: Bool { lease != nil }
 
     func key(_ name: String) -> PendingTable.Key { PendingTable.Key(namespace: namespace, name: name) }
 }

@@ -19,21 +19,28 @@ package struct ReuseReply: Decodable {
 /// Notices a pull that takes over another's layer although chunkd has missed its credentials:
 /// docs/internals/formats/snapshots.md, "Reused layers". Thread-safe.
 final class LayerReuse: Sendable {
+    private struct Request: Encodable {
+        let chain: String
+        let beganAt: Double?
+    }
+
     private static let timeout: TimeAmount = .seconds(10)
     /// An entry outlasts its pull only if that ends between `Prepare` and `Stat`.
     private static let maxProvided: Int = 1024
 
     private let socket: ControlSocket
-    private let probe: AgentProbe
+    private let node: SnapshotNode
     /// An empty file, which exists if chunkd last said that it keeps the credentials of pulls.
     private let marker: String
     private let logger: Logger
     /// The layers whose next `Stat` comes from the pull that they were provided for.
     private let provided: Mutex<[PendingTable.Key]> = Mutex([])
+    /// The last pull that was accepted. It spares that pull's other layers a call to containerd.
+    private let accepted: Mutex<(caller: ContainerdCaller, beganAt: Double)?> = Mutex(nil)
 
-    init(controlSocket: String, probe: AgentProbe, directory: String, logger: Logger) {
-        socket = ControlSocket(path: controlSocket, connectLimit: .zero)
-        self.probe = probe
+    init(node: SnapshotNode, directory: String, logger: Logger) {
+        socket = ControlSocket(path: node.agent.socket.path, connectLimit: .zero)
+        self.node = node
         self.logger = logger
         marker = directory + "/pull-credentials"
     }
@@ -54,17 +61,22 @@ final class LayerReuse: Sendable {
 
     /// Whether chunkd may have missed that pull's credentials, and would get them from a retry.
     func mayLackCredentials(for name: String) async -> Bool {
-        guard Directory.exists(marker) else {
+        guard let caller: ContainerdCaller = Caller.containerd, Directory.exists(marker) else {
             Task { _ = await ask(about: name) }
             return false
         }
-        return await probe.unlessSilent { [self] in await ask(about: name) } ?? true
+        let known: Double? = accepted.withLock { $0?.caller == caller ? $0?.beganAt : nil }
+        let beganAt: Double? = if let known { known } else { await node.leaseCreation(of: caller) }
+        let mayLack: Bool = await node.probe.unlessSilent { await self.ask(about: name, beganAt: beganAt) } ?? true
+        accepted.withLock { $0 = mayLack ? nil : beganAt.map { (caller, $0) } }
+        return mayLack
     }
 
-    private func ask(about name: String) async -> Bool {
+    private func ask(about name: String, beganAt: Double? = nil) async -> Bool {
+        let request = Request(chain: name, beganAt: beganAt)
         let response: ControlSocket.Response
         do {
-            response = try await socket.post(["chain": name], to: "/v1/reused-layers", until: .now() + Self.timeout)
+            response = try await socket.post(request, to: "/v1/reused-layers", until: .now() + Self.timeout)
         } catch {
             // A chunkd that is only busy still has its mirror.
             return ![.busy, .timedOut].contains(error as? ControlSocket.Failure)

@@ -30,6 +30,20 @@ extension SnapshotNode {
         try await ask(.removeRecord(process: UInt32(clamping: caller.process), record), within: Self.slowCall)
     }
 
+    /// When containerd created the caller's lease, in Unix seconds. Nil if that cannot be found out.
+    func leaseCreation(of caller: ContainerdCaller) async -> Double? {
+        guard let id = caller.lease, let lease = GateProtocol.ContainerdLease(namespace: caller.namespace, id: id)
+        else { return nil }
+        do throws(SnapshotError) {
+            let request: GateProtocol.Request = .findLease(process: UInt32(clamping: caller.process), lease)
+            guard case .reply(_, let nanoseconds, _) = try await ask(request, within: Self.slowCall) else { return nil }
+            return Double(nanoseconds) * 1e-9
+        } catch {
+            logger.info("cannot tell when a pull began", metadata: ["error": "\(error)"])
+            return nil
+        }
+    }
+
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         let image = SnapshotRecord.Image(manifest: layer.manifest, reference: layer.reference)
         // The node may still have an image that containerd was made to forget. Only a complete native one is taken.
