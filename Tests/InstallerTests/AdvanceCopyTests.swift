@@ -1,4 +1,6 @@
+import Dispatch
 import Glibc
+import LinuxSystem
 import NodePlan
 import Testing
 
@@ -40,8 +42,7 @@ import Testing
         try files.write(source + ".part/stale", "")
         #expect(!copies.move(source, to: target))
         let removed: String = root + "/snapshots/2/fs"
-        let reasons: [String] = try copies.make([layer(removed), layer(source)], in: root, seconds: 600) { room }
-        #expect(reasons.isEmpty)
+        try copies.make([layer(removed), layer(source)], in: root) { room }
         #expect(copies.move(source, to: target))
         #expect([source, target].map(linkCounts) == [[2, 2, 1], [2, 2, 1]])
         #expect(files.text(target + "/second") == "first")
@@ -54,25 +55,61 @@ import Testing
         #expect(files.names(root + "/snapshots/1").sorted() == ["fs", "fs.old"])
     }
 
-    @Test func eachLayerIsCopiedIfItFitsAtItsTurn() throws {
-        let paths: [String] = (2...5).map { "\(root)/snapshots/\($0)/fs" }
+    @Test func layersThatDoNotFitTogetherTakeNoRoom() throws {
+        let paths: [String] = (2...4).map { "\(root)/snapshots/\($0)/fs" }
         for path in paths { try files.makeDirectory(path) }
-        let layers: [AdvanceCopies.Layer] = zip(paths, [40.0, 20, 20, 5]).map { layer($0, bytes: $1) }
-        // A second run takes no more.
-        for _ in 0..<2 {
-            let reasons: [String] = try copies.make(layers, in: root, seconds: 600) {
-                let taken: Double = layers.filter { files.exists($0.path + ".part") || copies.has($0.path) }
-                    .reduce(0) { $0 + $1.size.bytes }
-                return DiskBudget(free: .init(bytes: 50 - taken), total: .init(bytes: 100), minFreePercent: 15)
-            }
-            #expect(reasons.count == 2)
-            #expect(paths.map(copies.has) == [false, true, false, true])
-        }
+        let layers: [AdvanceCopies.Layer] = paths.map { layer($0, bytes: 20) }
+        try copies.make([layers[0]], in: root) { room }
+        #expect(throws: InstallError.self) { try self.copies.make(layers, in: self.root) { self.room } }
+        #expect(paths.map(copies.has) == [false, false, false])
+        // A copy that exists needs no more.
+        for count in 1...3 { try copies.make(Array(layers.prefix(count)), in: root) { room } }
+        #expect(paths.map(copies.has) == [true, true, true])
     }
 
-    @Test func noCopyBeginsAfterTheTimeLimit() throws {
-        let reasons: [String] = try copies.make([layer(source)], in: root, seconds: 0) { room }
-        #expect(reasons == ["copying takes more than 0 s"])
-        #expect(!copies.has(source))
+    @Test func copyingStopsWhenPodsTakeTheRoom() {
+        var rooms: [DiskBudget] = [room, DiskBudget(free: .init(), total: .init(bytes: 100), minFreePercent: 15)]
+        #expect(throws: InstallError.self) {
+            try self.copies.make([self.layer(self.source)], in: self.root) { rooms.removeFirst() }
+        }
+        #expect(files.names(root + "/snapshots/1") == ["fs"])
+    }
+
+    @Test func anotherInstallerRemovesNoDraftThatIsBeingMade() throws {
+        try copies.make([layer(source), layer(target)], in: root) {
+            copies.removeAll(in: root)
+            return room
+        }
+        #expect(linkCounts(source + ".copy") == [2, 2, 1])
+    }
+
+    @Test func copyingOutlastsTheWait() async throws {
+        let held = DispatchSemaphore(value: 0)
+        let copier = LayerCopier { [copies, root, room, layers = [layer(source)]] in
+            held.wait()
+            try copies.make(layers, in: root) { room }
+        }
+        try await copier.wait(until: .now)
+        #expect(copier.state == .copying)
+        held.signal()
+        try await copier.wait(until: .now.adding(milliseconds: 600_000))
+        #expect(copier.state == .complete && copies.has(source))
+    }
+
+    @Test func aLayerWithoutAnAdvanceCopyKeepsItsLinkCounts() async throws {
+        await #expect(throws: InstallError.self) {
+            try await LayerCopy.copy(self.source, to: self.target, on: self.files, by: [])
+        }
+        try await LayerCopy.copy(source, to: target, on: files, by: [.copy, .link])
+        #expect([source, target].map(linkCounts) == [[2, 2, 1], [2, 2, 1]])
+    }
+
+    @Test(arguments: [false, true]) func adoptionLeavesLongCopiesToThePod(isLastChance: Bool) {
+        let size = DiskBudget.Amount(bytes: CopyAllowance.maxBytes)
+        let disk = DiskBudget.Amount(bytes: 3 * size.bytes)
+        var allowance = CopyAllowance(
+            room: DiskBudget(free: disk, total: disk, minFreePercent: 15), isLastChance: isLastChance)
+        let granted: [Bool] = ["a", "b", "c"].map { allowance.take([$0: size]) == nil }
+        #expect(granted == [true, isLastChance, false])
     }
 }

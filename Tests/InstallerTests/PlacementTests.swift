@@ -49,10 +49,11 @@ import Testing
         #expect(node.disk == before && node.restarts == 0)
     }
 
-    @Test func noStartOfContainerdSwitchesBeforeTheLayersAreCopied() async throws {
+    @Test(arguments: [(Continuation.wait("copying"), Ending.waiting("copying")), (.stop, .finished(.incomplete))])
+    func noStartOfContainerdSwitchesBeforeTheLayersAreCopied(answer: Continuation, ending: Ending) async throws {
         let node = try ModelNode(.kubeadm)
-        node.beforeStep = { $0 == .copyLayers(seconds: 60) ? .wait("copying") : nil }
-        #expect(try await node.run() == .waiting("copying"))
+        node.beforeStep = { $0 == .copyLayers(seconds: 60, isRequired: true) ? answer : nil }
+        #expect(try await node.run() == ending)
         node.boot()
         #expect(node.applied == nil)
         node.beforeStep = { _ in nil }
@@ -62,7 +63,7 @@ import Testing
     @Test func onlyTheFirstRunCopiesForLong() async throws {
         let node = try ModelNode(.kubeadm)
         var limits: [Int] = []
-        node.onStep = { if case .copyLayers(let seconds) = $0 { limits.append(seconds) } }
+        node.onStep = { if case .copyLayers(let seconds, _) = $0 { limits.append(seconds) } }
         for isBusy in [true, false, false] {
             node.isBusy = isBusy
             _ = try await node.run()

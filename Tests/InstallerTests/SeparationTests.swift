@@ -18,7 +18,7 @@ import Testing
         for name in ["single", "first"] { try files.write(theirs.path + "/a/" + name, name) }
         try #require(link(theirs.path + "/a/first", theirs.path + "/a/second") == 0)
         for path in [theirs.path + "/empty", ours.path] { try files.makeDirectory(path) }
-        try await LayerCopy.copy(theirs.path, to: ours.path, on: files, mayClone: false)
+        try await LayerCopy.copy(theirs.path, to: ours.path, on: files, by: [.link])
     }
 
     deinit { try? files.remove(root) }

@@ -229,8 +229,72 @@ leave_free() {
     sync -f "$disk"
     fallocate -l "$(df -B 1 --output=size,avail "$disk" | awk -v kept="$1" 'NR == 2 { printf "%.0f", $2 - $1 * kept / 100 }')" "$disk/ballast"
 }
-# On ext4 without room for copies, a first installation makes hard links. Once there is room, link counts return to what they
-# were, and no running container loses a file.
+# Neither a full disk, nor a late image, nor the loss of the adopted layers changes link counts on ext4.
+keeps_link_counts() {
+    local counted
+    import 1
+    discard
+    note_counts
+    leave_free 18
+    installs
+    counts_of overlayfs "$counted" | diff "$work/counts" - || fail "link counts have changed on a full disk"
+    said 'less than 20% of the disk free'
+    said 'stays on overlayfs'
+    restarts 0 "without room"
+    rm "$work/disk/containerd/ballast"
+    installs
+    await has_settled
+    kept_counts "with room"
+
+    import 2
+    discard
+    counted=$(tops overlayfs | grep -vx "$counted")
+    restart
+    await has_settled
+    kept_counts "an image without an advance copy"
+
+    power_off
+    restore lost:chunkd/gate
+    leave_free 18
+    boot
+    await is_plain
+    await has_settled
+    counts_of overlayfs "$counted" | diff "$work/counts" - || fail "link counts have changed after a loss"
+    rm "$work/disk/containerd/ballast"
+    installs
+    await has_settled
+    works 2 "after a loss on a full disk"
+    kept_counts "after a loss on a full disk"
+    removes
+}
+
+# The switch waits for copies that outlast the container install, and for an image that arrives meanwhile.
+awaits_copies() {
+    import 1
+    note_counts
+    printf '%s\n' '#!/bin/sh' 'while [ -e /var/lib/held ]; do touch /var/lib/copying; sleep 0.1; done' 'exec /usr/bin/cp.real "$@"' |
+        on sh -ec 'mv /usr/bin/cp /usr/bin/cp.real; cat >/usr/bin/cp; chmod +x /usr/bin/cp; touch /var/lib/held'
+    installs
+    said 'waiting to restart containerd: the layers of overlayfs are being copied'
+    rm "$work/disk/copying"
+    start_pod chunkgate-host supervise
+    await test -e "$work/disk/copying"
+    await grep -q 'are being copied' "$work/said"
+    import 2
+    discard
+    restarts 0 "during the copy"
+    rm "$work/disk/held"
+    await has_unpacked chunkd 2
+    await has_settled
+    end_pod
+    said 'copying 4 layers'
+    for counted in $(tops overlayfs); do kept_counts "a slow copy"; done
+    on mv /usr/bin/cp.real /usr/bin/cp
+    removes
+}
+
+# Pods of the class cannot use overlayfs, so without room, discarded layers get hard links. Once there is room, link counts
+# return to what they were, and no running container loses a file.
 separates() {
     local before
     power_off
@@ -244,8 +308,11 @@ separates() {
     leave_free 18
     mount_root overlayfs
     before=$(link_counts overlayfs)
+    restart "[$cri.containerd]" 'discard_unpacked_layers = true'
+    installs CONTAINERD_DEFAULT=false CONTAINERD_REGISTER=true
+    said 'gets hard links'
+    await has_settled
     installs
-    said '5 layers get hard links.*less than 30% of the disk free'
     await has_settled
     mount_root chunkd
     rm "$work/disk/containerd/ballast"
@@ -262,6 +329,7 @@ separates() {
     remove_root chunkd
     remove_root overlayfs
     removes
+    configure
     power_off
     umount "$work/disk/containerd"
     boot

@@ -29,8 +29,9 @@ package enum Step: Equatable, Sendable {
     case recordRejection(fingerprint: String)
     /// Has containerd let go of the snapshots that the node has lost.
     case reconcile
-    /// Copies the layers that adoption could otherwise only hard-link, as far as the room and this time allow.
-    case copyLayers(seconds: Int)
+    /// Starts to copy the layers that adoption needs, and waits this long. If it is required, the run ends here until all
+    /// are copied.
+    case copyLayers(seconds: Int, isRequired: Bool = false)
     /// Reconciles, and gives chunksnap the layers of overlayfs. If it is required and chunksnap cannot serve, the node is
     /// planned again.
     case adopt(isRequired: Bool)
@@ -83,7 +84,7 @@ package enum Step: Equatable, Sendable {
         case .restartContainerd: ("restart", "containerd")
         case .recordRejection: ("record", "that containerd rejected the settings")
         case .reconcile: ("compare", "containerd's snapshots with chunksnap's")
-        case .copyLayers: ("copy", "the layers that only overlayfs has, if the disk has room and no reflinks")
+        case .copyLayers: ("copy", "the layers that only overlayfs has, if the disk has no reflinks")
         case .adopt: ("adopt", "the images that only overlayfs has")
         case .keepOnOverlayfs: ("keep", "chunkd's image and the sandbox image on overlayfs")
         case .forget: ("forget", "the images that overlayfs cannot unpack")

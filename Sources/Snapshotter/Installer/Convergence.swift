@@ -14,6 +14,8 @@ package enum Continuation: Equatable, Sendable {
     case planAgain
     /// The node is busy, for this reason.
     case wait(String)
+    /// The node works, but cannot take the rest of the plan.
+    case stop
 }
 
 /// How a run has ended.
@@ -36,6 +38,7 @@ extension Machine {
                 case .next: continue
                 case .planAgain: continue planning
                 case .wait(let reason): return .waiting(reason)
+                case .stop: return .finished(.incomplete)
                 }
             }
             return .finished(plan.outcome)

@@ -2,7 +2,7 @@ import ChunkCore
 
 /// Plans containerd's move to and from chunkd's snapshotter.
 enum ContainerdSwitch {
-    /// Limits of copying layers, by what waits for it: a node image's build, Helm and a startup taint, or pods.
+    /// How long a run waits for copies, by what waits for it: a node image's build, Helm and a startup taint, or pods.
     private static let imageCopySeconds: Int = 1800
     private static let firstCopySeconds: Int = 60
     private static let laterCopySeconds: Int = 10
@@ -77,7 +77,8 @@ enum ContainerdSwitch {
         guard draft.isLive else { return draft.add(.copyLayers(seconds: imageCopySeconds)) }
         // Readers wait for the agent, which starts after this run. With staged settings, the settler may wait for the lock.
         let isAwaited: Bool = isRegistered(draft) || draft.node.hasVolumes
-        draft.add(.copyLayers(seconds: isAwaited ? laterCopySeconds : firstCopySeconds))
+        // Pods of the class cannot start on overlayfs meanwhile.
+        draft.add(.copyLayers(seconds: isAwaited ? laterCopySeconds : firstCopySeconds, isRequired: settings.isDefault))
     }
 
     /// Has containerd use these settings from its next start on.

@@ -79,16 +79,18 @@ struct Supervisor {
                     let waited = Monotonic.now.milliseconds(since: start) / 1000
                     if waited >= complaints * Self.complaintSeconds {
                         let advice =
-                            waited < Self.complaintSeconds
+                            waited < Self.complaintSeconds || machine.isCopying
                             ? "" : ". It has not been quiet for \(waited / 60) minutes: cordon the node"
                         log.say("waiting to restart containerd: \(reason)\(advice)")
                         complaints += 1
                     }
                     // The next run also renews the lease.
                     let end = Monotonic.now.adding(milliseconds: seconds * 1000)
+                    let awaitsCopies: Bool = reason == LayerCopier.reasonToWait
                     repeat {
                         try await Task.sleep(for: .milliseconds(waited < 60 ? 200 : 1000))
-                    } while await machine.reasonToWait() != nil && Monotonic.now < end
+                    } while await (awaitsCopies ? machine.isCopying : machine.reasonToWait() != nil)
+                        && Monotonic.now < end
                 }
             }
         } catch {

@@ -30,8 +30,7 @@ final class HostMachine: Machine {
     /// The images of this pod's containers, once containerd has shown them.
     private var ownImages: Set<String> = []
     private var adoptionFailure: (instance: String, reason: String)?
-    /// Each gets one attempt at a copy, so that later runs do not miss a quiet moment over it.
-    private var pendingLayers: Set<String> = []
+    private let preparation: AdoptionPreparation
     private var keptImages: Set<String> = []
     private var shared: (config: ContainerdConfig?, until: Monotonic)?
     private var hasInstalledMirror = false
@@ -43,10 +42,13 @@ final class HostMachine: Machine {
         observer = NodeObserver(desired: desired, files: files)
         runtimeObserver = RuntimeObserver(files)
         repair = StateRepair(desired: desired, files: files, log: log)
+        preparation = AdoptionPreparation(files: files, minFreePercent: desired.minFreePercent, log: log)
         podUID = variables["POD_UID"]
     }
 
     var client: ContainerdClient { ContainerdClient(socket: files.local(runtime.address), timeout: .seconds(300)) }
+
+    var isCopying: Bool { preparation.isCopying }
 
     /// Converges while no other installer does: a pod's, the removal and the settler take turns.
     func run() async throws -> Ending {
@@ -61,7 +63,7 @@ final class HostMachine: Machine {
             return true
         }
         let ending: Ending = try await converge(to: desired) { shortfall = $0.shortfall }
-        if !mayAdopt(after: ending) { AdvanceCopies(files: files).removeAll(in: overlayfsRoot) }
+        if !mayAdopt(after: ending) { preparation.removeCopies(in: overlayfsRoot) }
         return ending
     }
 
@@ -80,7 +82,9 @@ final class HostMachine: Machine {
         guard runtime.hasSnapshotter else { return log.say("no running containerd uses chunksnap: nothing to repair") }
         try await repair.run(on: runtime, seconds: 60)
         // The repair keeps the images that overlayfs has, whose layers containerd may have discarded.
-        if repair.hasFoundLoss, runtime.config?.snapshotter == "chunkd" { _ = await adopt(isRequired: false) }
+        if repair.hasFoundLoss, runtime.config?.snapshotter == "chunkd" {
+            _ = await adopt(isRequired: false, isLastChance: true)
+        }
     }
 
     private func poll(seconds: Int, _ failure: @autoclosure () -> String, until isDone: () throws -> Bool) async throws
@@ -175,11 +179,12 @@ final class HostMachine: Machine {
         case .requireQuiet(let forgets): return try await requireQuiet(forgetsOtherwise: forgets)
         case .restartContainerd(let purpose): return try await restartContainerd(purpose)
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
-        case .copyLayers(let seconds):
-            do { try await copyLayers(seconds: seconds) } catch {
-                ToleratedErrors.note("cannot copy the node's layers, so they get hard links", error, mayBeMissing: true)
-            }
-        case .adopt(let isRequired): return await adopt(isRequired: isRequired)
+        case .copyLayers(let seconds, let isRequired): return try await copyLayers(seconds, isRequired: isRequired)
+        case .adopt(let isRequired):
+            // A failed trial is a rejection, which is not retried.
+            let isOnTrial: Bool = isRequired && files.exists(desired.paths.trial)
+            let mayDefer: Bool = desired.action == .settle || preparation.isUnfinished
+            return await adopt(isRequired: isRequired, isLastChance: isOnTrial || !mayDefer)
         case .reconcile: await reconcile()
         case .keepOnOverlayfs: await keepOnOverlayfs()
         case .forget: if runtime.health == .up { try await forget() }
@@ -283,34 +288,38 @@ final class HostMachine: Machine {
     private var gateRoot: String { desired.stateDirectory + "/gate" }
     private var overlayfsRoot: String { runtime.root + "/io.containerd.snapshotter.v1.overlayfs" }
 
-    private func copyLayers(seconds: Int) async throws {
-        let root: String = overlayfsRoot
+    private func copyLayers(_ seconds: Int, isRequired: Bool) async throws -> Continuation {
         // A node image can be built without a running containerd.
-        guard files.kind(runtime.address) == S_IFSOCK, files.shareMount(gateRoot, root),
-            try !LayerClone.hasReflinks(files.local(root))
-        else { return }
-        let layers: [AdvanceCopies.Layer] = try await adoption(from: "overlayfs", to: "chunkd")
-            .pendingLayers(essential: essentialImages, known: &pendingLayers)
-            .filter { files.shareMount($0.path, root) }
-        guard !layers.isEmpty else { return }
-        log.say("copying \(layers.count) layers of overlayfs, for at most \(seconds) s")
-        let minFreePercent: Int = max(desired.minFreePercent, LayerSeparation.leastFreePercent)
-        let reasons: [String] = try await LayerCopy.onThread { [files] in
-            try AdvanceCopies(files: files).make(layers, in: root, seconds: seconds) {
-                try files.budget(at: root, minFreePercent: minFreePercent, isForLinks: false)
-            }
-        }
-        guard let reason: String = reasons.first else { return }
-        log.say("\(reasons.count) layers get hard links, which double link counts until a later copy: \(reason)")
+        guard files.kind(runtime.address) == S_IFSOCK, files.shareMount(gateRoot, overlayfsRoot) else { return .next }
+        let state: LayerCopier.State = try await preparation.advance(
+            adoption(from: "overlayfs", to: "chunkd"), essential: essentialImages, in: overlayfsRoot,
+            instance: runtime.instance, seconds: seconds)
+        guard isRequired, state != .complete else { return .next }
+        if !runtime.hasSnapshotter { try await forget() }
+        // An earlier run may have staged the settings. Without its trial, a boot can still return to overlayfs.
+        if state != .copying || isCopying { try files.remove(desired.paths.trial) }
+        if state == .copying { return .wait(LayerCopier.reasonToWait) }
+        let reason: String =
+            "containerd stays on overlayfs until its images can be copied: free some space, as with crictl rmi --prune"
+        log.sayOnce(reason)
+        shortfall = reason
+        return .stop
     }
 
-    private func adoption(from: String, to: String) -> Adoption {
+    private func adoption(from: String, to: String, isLastChance: Bool = true) -> Adoption {
         let ours: String = gateRoot
         let theirs: String = overlayfsRoot
         return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
             try files.budget(
                 at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent,
                 isForLinks: files.shareMount(ours, theirs))
+        } allowance: { [files, desired] in
+            let hasReflinks: Bool? = tolerating("cannot test for reflinks", mayBeMissing: true) {
+                try LayerClone.hasReflinks(files.local(theirs))
+            }
+            return CopyAllowance(
+                room: try files.roomForCopies(at: theirs, minFreePercent: desired.minFreePercent),
+                isLastChance: isLastChance, hasReflinks: hasReflinks == true)
         }
     }
 
@@ -321,8 +330,8 @@ final class HostMachine: Machine {
         }
     }
 
-    private func adopt(isRequired: Bool) async -> Continuation {
-        let adoption = adoption(from: "overlayfs", to: "chunkd")
+    private func adopt(isRequired: Bool, isLastChance: Bool) async -> Continuation {
+        let adoption = adoption(from: "overlayfs", to: "chunkd", isLastChance: isLastChance)
         do {
             if isRequired { try await repair.run(on: runtime, seconds: 60) } else { await reconcile() }
             let snapshots = Snapshots(client: ContainerdClient(socket: files.local(runtime.address)))

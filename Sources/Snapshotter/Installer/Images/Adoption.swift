@@ -11,6 +11,7 @@ struct Adoption: Sendable {
     let to: String
     /// The room for copies, for the inodes of reflinks, or for the directories of hard links.
     let budget: @Sendable () throws -> DiskBudget
+    let allowance: @Sendable () throws -> CopyAllowance
 
     /// The name of the lease, and the start of the names of temporary snapshots.
     static let prefix = "chunkd-adopt"
@@ -35,6 +36,8 @@ struct Adoption: Sendable {
 
     private struct Needs {
         let layers: [String: DiskBudget.Amount]
+        /// What copies take, unless `layers` says so.
+        var data: [String: DiskBudget.Amount] = [:]
         /// Whether the amounts include an inode and a block for each file.
         var coversClones: Bool = false
     }
@@ -103,11 +106,11 @@ struct Adoption: Sendable {
 
     /// At least what each layer takes. Directories are measured only if a block for every file would not fit.
     private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> Needs {
-        var needs: [String: DiskBudget.Amount] = try await sizes(of: layers)
-        guard room.isForLinks else { return Needs(layers: needs) }
-        needs = needs.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }
+        let data: [String: DiskBudget.Amount] = try await sizes(of: layers)
+        guard room.isForLinks else { return Needs(layers: data) }
+        var needs: [String: DiskBudget.Amount] = data.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }
         var trial: DiskBudget = room
-        guard trial.take(needs) != nil else { return Needs(layers: needs, coversClones: true) }
+        guard trial.take(needs) != nil else { return Needs(layers: needs, data: data, coversClones: true) }
         for layer in needs.keys {
             let key: String = Self.key
             let view: [WireMount]
@@ -124,7 +127,7 @@ struct Adoption: Sendable {
             if let size { needs[layer] = size }
             try await client.removeSnapshot(key, from: from)
         }
-        return Needs(layers: needs)
+        return Needs(layers: needs, data: data)
     }
 
     private func sizes(of layers: Set<String>) async throws -> [String: DiskBudget.Amount] {
@@ -153,7 +156,7 @@ struct Adoption: Sendable {
         let images: [StoredImage] = try await client.storedImages()
         let ranks: [String: Int] = try await ranks(of: images, essential: essential)
         let discarded = Set(images.filter { !$0.missingLayers.isEmpty }.map(\.config))
-        return try await adopt(Self.sorted(chains, by: ranks)).map {
+        return try await adopt(Self.sorted(chains, by: ranks), discarded: discarded).map {
             // A shortage does not pass. containerd unpacks such an image when a pod needs it, if it still has the layers.
             let isEssential: Bool = $0.value is Shortage ? discarded.contains($0.key) : ranks[$0.key] == 0
             return Failure(isEssential: isEssential, reason: "the image with the config \($0.key): \($0.value)")
@@ -162,7 +165,8 @@ struct Adoption: Sendable {
 
     func adopt(_ images: [StoredImage]) async throws {
         let chains = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[from] })
-        if !chains.isEmpty, let error = try await adopt(chains).values.first { throw error }
+        guard !chains.isEmpty else { return }
+        if let error = try await adopt(chains, discarded: Set(chains.map(\.config))).values.first { throw error }
     }
 
     /// - Parameter tops: the top snapshot of each config.
@@ -177,7 +181,8 @@ struct Adoption: Sendable {
     }
 
     /// Returns the errors by config.
-    private func adopt(_ chains: [Chain]) async throws -> [String: any Error] {
+    /// - Parameter discarded: the configs of the images that containerd cannot unpack itself.
+    private func adopt(_ chains: [Chain], discarded: Set<String>) async throws -> [String: any Error] {
         // What an interrupted installer has left. That of an earlier release used no lease.
         try await client.removeLease(Self.prefix)
         var present: Set<String> = []
@@ -199,9 +204,10 @@ struct Adoption: Sendable {
         let fitting: [Chain] = chains.filter { refused[$0.config] == nil }
         guard !fitting.isEmpty else { return refused }
         let leased = Adoption(
-            client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to, budget: budget
-        )
-        let layers = Layers(leased, present: present, mayClone: needed.coversClones)
+            client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to,
+            budget: budget,
+            allowance: allowance)
+        let layers = Layers(leased, present: present, needs: needed, allowance: try allowance(), discarded: discarded)
         let errors = await withTaskGroup(of: [String: any Error].self) { group in
             var errors: [String: any Error] = [:]
             for (index, chain) in fitting.enumerated() {
@@ -230,6 +236,7 @@ struct Adoption: Sendable {
     private func adopt(_ chain: Chain, _ layers: Layers) async throws {
         guard let top = chain.layers.last else { return }
         let sources: [String] = try await view(chain, as: Self.key)
+        try await layers.admit(chain, from: sources)
         for (index, layer) in chain.layers.enumerated() {
             try await layers.ensure(layer, above: index == 0 ? "" : chain.layers[index - 1], from: sources[index])
         }
@@ -238,10 +245,12 @@ struct Adoption: Sendable {
         try await client.label(chain.config, StoredImage.snapshotLabel + to, top)
     }
 
-    private func copy(_ layer: String, above parent: String, from source: String, mayClone: Bool) async throws {
+    private func copy(_ layer: String, above parent: String, from source: String, by methods: Set<LayerCopy.Method>)
+        async throws
+    {
         let key = Self.key
         let target = try Self.directories(try await client.prepare(key, parent: parent, in: to), option: "upperdir=")[0]
-        try await LayerCopy.copy(source, to: target, on: files, mayClone: mayClone)
+        try await LayerCopy.copy(source, to: target, on: files, by: methods)
         // containerd may have unpacked it meanwhile, for a container.
         do { try await client.commit(key, as: layer, in: to) } catch let error as RPCError
             where error.code == .alreadyExists
@@ -263,13 +272,37 @@ struct Adoption: Sendable {
     private actor Layers {
         private let adoption: Adoption
         private let present: Set<String>
-        private let mayClone: Bool
+        private let needs: Needs
+        private let discarded: Set<String>
+        private var allowance: CopyAllowance
+        private var methods: [String: Set<LayerCopy.Method>] = [:]
         private var copies: [String: Task<Void, any Error>] = [:]
 
-        init(_ adoption: Adoption, present: Set<String>, mayClone: Bool) {
+        init(_ adoption: Adoption, present: Set<String>, needs: Needs, allowance: CopyAllowance, discarded: Set<String>)
+        {
             self.adoption = adoption
             self.present = present
-            self.mayClone = mayClone
+            self.needs = needs
+            self.allowance = allowance
+            self.discarded = discarded
+        }
+
+        /// Decides how its layers get their files. Hard links are only for an image whose containers could not start otherwise.
+        func admit(_ chain: Chain, from sources: [String]) throws {
+            let advance = AdvanceCopies(files: adoption.files)
+            let new: [(String, String)] = zip(chain.layers, sources).filter { methods[$0.0] == nil }
+            let missing: [String: DiskBudget.Amount] = new.filter { !advance.has($0.1) }
+                .reduce(into: [:]) { $0[$1.0] = needs.data[$1.0] }
+            var allowed: Set<LayerCopy.Method> =
+                allowance.isLastChance && discarded.contains(chain.config) ? [.link] : []
+            if needs.coversClones, allowance.hasReflinks {
+                allowed.insert(.clone)
+            } else if let reason: String = allowance.take(missing) {
+                if allowed.isEmpty { throw Shortage(description: reason) }
+            } else {
+                allowed.insert(.copy)
+            }
+            for (layer, _) in new { methods[layer] = allowed }
         }
 
         func wasPresent(_ layer: String) -> Bool { present.contains(layer) }
@@ -278,8 +311,8 @@ struct Adoption: Sendable {
             guard !present.contains(layer) else { return }
             let copy =
                 copies[layer]
-                ?? Task { [adoption, mayClone] in
-                    try await adoption.copy(layer, above: parent, from: source, mayClone: mayClone)
+                ?? Task { [adoption, allowed = methods[layer] ?? []] in
+                    try await adoption.copy(layer, above: parent, from: source, by: allowed)
                 }
             copies[layer] = copy
             try await copy.value

@@ -13,7 +13,7 @@ enum LayerClone {
             let command: [String] = ["cp", "-a", "--preserve=xattr", "--reflink=always", source + "/.", target]
             _ = try files.run(command, seconds: 1800).result(of: "cp")
         } catch {
-            ToleratedErrors.note("cannot clone a layer, so its files get hard links", error)
+            ToleratedErrors.note("cannot clone a layer", error)
             try files.empty(target)
             return false
         }

@@ -5,10 +5,12 @@ internal import NodePlan
 
 /// Fills an empty directory with a layer's files.
 enum LayerCopy {
-    /// Takes the advance copy, or makes reflinks, else hard links, else copies. The paths are the node's.
-    /// - Parameter mayClone: whether there is room for an inode per file.
-    static func copy(_ source: String, to target: String, on files: NodeFiles, mayClone: Bool) async throws {
-        try await onThread { try fill(target, from: source, on: files, mayClone: mayClone) }
+    enum Method: Sendable { case clone, copy, link }
+
+    /// Takes the advance copy, or else the first of `Method` that is allowed and works. Between mounts, it always copies.
+    /// The paths are the node's.
+    static func copy(_ source: String, to target: String, on files: NodeFiles, by methods: Set<Method>) async throws {
+        try await onThread { try fill(target, from: source, on: files, by: methods) }
     }
 
     /// Runs work that blocks on the disk.
@@ -20,9 +22,21 @@ enum LayerCopy {
         }
     }
 
-    private static func fill(_ target: String, from source: String, on files: NodeFiles, mayClone: Bool) throws {
+    private static func fill(_ target: String, from source: String, on files: NodeFiles, by methods: Set<Method>) throws
+    {
         if AdvanceCopies(files: files).move(source, to: target) { return }
-        if mayClone, try LayerClone.fill(target, from: source, on: files) { return }
+        if methods.contains(.clone), try LayerClone.fill(target, from: source, on: files) { return }
+        if files.shareMount(source, target) {
+            do {
+                guard methods.contains(.copy) else { throw InstallError("a layer has no copy") }
+                try files.copyTree(source + "/.", to: target)
+                return try Directory.open(files.local(target)).syncFileSystem()
+            } catch {
+                guard methods.contains(.link) else { throw error }
+                InstallLog().say("\(source) gets hard links, which double link counts until a later copy: \(error)")
+                try files.empty(target)
+            }
+        }
         do {
             let (from, to) = (try Directory.open(files.local(source)), try Directory.open(files.local(target)))
             var linker = Linker(targets: [to])

@@ -24,7 +24,7 @@ struct LayerSeparation {
 
     private static let snapshotters: [String] = ["overlayfs", "chunkd"]
     /// The kubelet cannot collect the copy of an image in use, so copies stay far from its thresholds.
-    static let leastFreePercent: Int = 25
+    private static let leastFreePercent: Int = 25
     /// cp keeps the path of every linked file, within the container's memory limit of 256 MiB.
     private static let maxFiles: Double = 400_000
 

@@ -30,6 +30,11 @@ extension NodeFiles {
             minFreePercent: minFreePercent, isForLinks: isForLinks)
     }
 
+    /// On containerd's disk, the kubelet's default threshold of 15% applies even with a lower `quota.minFree`.
+    func roomForCopies(at path: String, minFreePercent: Int) throws -> DiskBudget {
+        try budget(at: path, minFreePercent: max(minFreePercent, 15), isForLinks: false)
+    }
+
     /// The lines of the node's mount table for overlays that have directories in this one.
     func overlays(in directory: String) throws -> [String] {
         // Mount tables have no symbolic links, and escape spaces.
