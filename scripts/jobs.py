@@ -207,8 +207,9 @@ LONG = [
     *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
     Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
     Job("kubernetes-losses", 500, "cluster/kubernetes/test losses", ROOT),
-    Job("installer-storage", 200,
-        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk separates clones heals_host", ROOT),
+    Job("installer-storage", 350,
+        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk separates clones "
+        "awaits_copies heals_host", ROOT),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
     *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
     *(
