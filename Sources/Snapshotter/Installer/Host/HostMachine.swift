@@ -63,6 +63,10 @@ final class HostMachine: Machine {
             return true
         }
         let ending: Ending = try await converge(to: desired) { shortfall = $0.shortfall }
+        // Containers on chunksnap have prevented the return to overlayfs, and the pod's own image may be among the refused.
+        if desired.action == .settle, ending == .finished(.incomplete), adoptionFailure?.instance == runtime.instance {
+            _ = await adopt(isRequired: false, isLastChance: true)
+        }
         if !mayAdopt(after: ending) { preparation.removeCopies(in: overlayfsRoot) }
         return ending
     }
@@ -300,7 +304,8 @@ final class HostMachine: Machine {
         if state != .copying || isCopying { try files.remove(desired.paths.trial) }
         if state == .copying { return .wait(LayerCopier.reasonToWait) }
         let reason: String =
-            "containerd stays on overlayfs until its images can be copied: free some space, as with crictl rmi --prune"
+            "containerd stays on overlayfs until its images can be copied, which needs GNU cp and free space "
+            + "(crictl rmi --prune)"
         log.sayOnce(reason)
         shortfall = reason
         return .stop
