@@ -3,7 +3,7 @@
 from typing import Any
 
 import yaml
-from helm import CHART, ROLE, APIServer, Objects, api_server, expect, hook_events, node, pods_on, render, runs_on, template
+from helm import CHART, ROLE, Objects, expect, hook_events, node, pods_on, render, runs_on, template
 
 HOOKS = "--set=hooks.enabled=true"
 
@@ -31,21 +31,6 @@ def agents(objects: Objects, target: Any) -> list[str]:
     return found
 
 
-def check_moves_without_hooks() -> None:
-    pool = "--set=mirror.nodes.label=pool,mirror.nodes.values={a}"
-    expect("hooks.enabled" in template(None, CHART, pool).stderr, "a pool is rendered without a choice of hooks")
-    APIServer.nodes = [node({"pool": "a"})]
-    APIServer.pods = [{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "agent", "namespace": "chunkd"},
-                       "status": {"phase": "Running"}, "spec": {"nodeName": "node", "containers": [{"name": "gate"}]}}]
-    with api_server() as server:
-        for move in pool, "--set=mirrorOnly=true":
-            expect("drain it" in template(server, CHART, move, "--set=hooks.enabled=false").stderr, f"{move} stalls lazy pods")
-        APIServer.nodes[0]["spec"]["unschedulable"] = True
-        render(server, CHART, pool, "--set=hooks.enabled=false")
-        APIServer.pods.append(APIServer.pods[0] | {"metadata": {"name": "app", "namespace": "default"}})
-        expect("drain it" in template(server, CHART, pool, "--set=hooks.enabled=false").stderr, "a cordon counts as a drain")
-
-
 def check_holder_role() -> None:
     """Exactly the agents with a budget get it."""
     modes = {"issuer": "", "generated": "", "certManager": ",certificates.certManager.issuer.name=ca"}
@@ -64,7 +49,6 @@ def check_holder_role() -> None:
 
 def main() -> None:
     check_holder_role()
-    check_moves_without_hooks()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
     for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),
                            ({"os": "talos", "pool": "system"}, "mirror")]:

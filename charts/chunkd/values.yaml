@@ -173,8 +173,8 @@ controller:
   # -- Run the controller, which removes startup taints and tells the agents which nodes were removed. It is the only
   # pod that may change Nodes. See docs/install/autoscaling.md.
   enabled: true
-  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints, and those
-  # that keep users from labeling a running node into `mirror.nodes`, and kubelets into `retain.nodes`. Turn it off
+  # -- Create the ValidatingAdmissionPolicy that limits the controller to removing its taints, and the one
+  # that keeps kubelets from labeling their nodes into `retain.nodes`. Turn it off
   # only if you may not manage such policies.
   admissionPolicy: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.

@@ -22,6 +22,8 @@ package struct Paths: Equatable, Sendable {
     static let formerPrograms = ["containerd-host", "containerd.sh", "containerd-images", "volumes.sh"]
     /// What the image has in /usr/share/chunkd.
     package static let shipped = [Units.gate, Units.snapshotter, Units.driver, Units.watchdog, udevRules.lastComponent]
+    /// The image's list of what the agent needs to run, as `sha256sum` prints it.
+    package static let agentFiles: String = "/usr/share/chunkd/agent-files"
 
     package init(directory: String) { self.directory = directory }
 
@@ -42,6 +44,8 @@ package struct Paths: Equatable, Sendable {
     package var hosts: String { directory + "/certs.d" }
     package var authorities: String { directory + "/authorities" }
     package var providers: String { directory + "/providers" }
+    /// The standby agent's root directory.
+    package var standby: String { directory + "/standby" }
     /// What the agent's container mounts.
     package var shared: String { directory + "/node" }
     package var inlineHosts: String { shared + "/inline.d" }
@@ -87,6 +91,8 @@ package enum Units {
     package static let settler = "chunkd-settle.service"
     package static let remover = "chunkgate-remove.service"
     package static let lease = "chunkgate-remove.timer"
+    package static let standby: String = "chunkd-standby.service"
+    package static let standbyMonitor: String = "chunkd-standby-monitor.service"
 
-    package static let all = [gate, snapshotter, driver, watchdog, settler, remover, lease]
+    package static let all = [gate, snapshotter, driver, watchdog, settler, remover, lease, standby, standbyMonitor]
 }

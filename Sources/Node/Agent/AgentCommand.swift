@@ -78,7 +78,9 @@ package struct AgentCommand: ParsableCommand {
         let loader = SettingsLoader(arguments: settings, environment: Environment.all)
         var configuration: AgentRuntime.Configuration
         do throws(SettingsError) {
-            configuration = try AgentRuntime.Configuration(loader)
+            configuration =
+                try PodEnvironment().isStandby
+                ? AgentRuntime.standbyConfiguration(loader) : AgentRuntime.Configuration(loader)
         } catch {
             Self.complain("\(error)")
             throw ExitCode(SettingsError.exitCode)

@@ -270,6 +270,9 @@ package final class AgentRuntime: Sendable {
             if let retention = images.retention { tasks.addTask { await retention.run() } }
             tasks.addTask { await self.announceLosses() }
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
+            let pod = PodEnvironment()
+            if pod.isStandby { tasks.addTask { await self.keepCompletingImages() } }
+            if pod.installation != nil, !gate.isAbsent { tasks.addTask { await self.keepSaving(self.settings) } }
             if let scrubber { tasks.addTask { await scrubber.run() } }
             if let cluster { tasks.addTask { await cluster.maintain() } }
             tasks.addTask {

@@ -12,6 +12,11 @@ struct AgentStart {
 
     /// Replaces this process. Returns only by an error.
     func execute(_ arguments: [String]) throws {
+        if pod.isStandby {
+            let ids: ClosedRange<Int> = 0...Int(Int32.max)
+            try Privileges.become(
+                uid: uid_t(pod.number("STANDBY_UID", in: ids)), gid: gid_t(pod.number("STANDBY_GID", in: ids)))
+        }
         for (name, value) in try variables() { setenv(name, value, 1) }
         let command = ["chunkd", "--config", "/etc/chunkd/config.yaml"] + arguments
         let program = Directory.resolved("/proc/self/exe")

@@ -68,6 +68,9 @@ package struct PodEnvironment: Sendable {
 
     // MARK: - For the agent
 
+    /// Whether the node's systemd runs this agent in place of a pod.
+    package var isStandby: Bool { self["STANDBY_UID"] != nil }
+
     /// Whether the node's zone is expected from the API server.
     package var expectsZone: Bool { Directory.exists(root + "/run/zone") }
 

@@ -30,44 +30,6 @@
 {{- end -}}
 {{- end -}}
 
-{{/* Without hooks, nothing completes the images of a node that becomes mirror-only. */}}
-{{- define "chunkd.checkMove" -}}
-{{- $pool := (fromYaml (include "chunkd.pools" .)).mirror -}}
-{{- if and (include "chunkd.mirrorNodes" .) (not (include "chunkd.hasHooks" .)) -}}
-{{- if and $pool (not (kindIs "bool" (get (.Values.hooks | default dict) "enabled"))) -}}
-{{- fail "mirror.nodes needs hooks.enabled=true to move nodes with lazy pods. If its nodes are new or drained, hooks.enabled=false will do" -}}
-{{- end -}}
-{{- $moving := dict -}}
-{{- range (lookup "v1" "Node" "" "").items -}}
-{{- if or (not $pool) (has (dig "labels" $pool.key "" .metadata) $pool.values) -}}
-{{- $_ := set $moving .metadata.name (dig "spec" "unschedulable" false .) -}}
-{{- end -}}
-{{- end -}}
-{{- $lazy := dict -}}
-{{- range (lookup "v1" "Pod" .Release.Namespace "").items -}}
-{{- if and (eq (dig "status" "phase" "" .) "Running") (hasKey $moving .spec.nodeName) (eq (first .spec.containers).name "gate") -}}
-{{- $_ := set $lazy .spec.nodeName (get $moving .spec.nodeName) -}}
-{{- end -}}
-{{- end -}}
-{{- if has true (values $lazy) -}}
-{{- /* A cordoned node may still have the pods that a drain evicts. */ -}}
-{{- range (lookup "v1" "Pod" "" "").items -}}
-{{- $node := dig "spec" "nodeName" "" . -}}
-{{- $owner := dig "metadata" "ownerReferences" list . | first | default dict -}}
-{{- if and (hasKey $lazy $node) (has (dig "status" "phase" "" .) (list "Pending" "Running")) (ne (get .metadata "namespace") $.Release.Namespace)
-    (not (has (get $owner "kind") (list "DaemonSet" "Node"))) -}}
-{{- $_ := set $lazy $node false -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- range $node, $isDrained := $lazy -}}
-{{- if not $isDrained -}}
-{{- fail (printf "%s would become mirror-only, which stalls its lazy pods: set hooks.enabled=true, or drain it first" $node) -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Sets `root` in its argument to one whose values describe the pool of mirror.nodes. */}}
 {{- define "chunkd.enterMirrorPool" -}}
 {{- $_ := include "chunkd.cluster" .root -}}

@@ -31,7 +31,9 @@ enum Removal {
         // The gate's unit refuses to be stopped, and it has ended.
         draft.remove(Paths.enabling(Units.gate))
         draft.node.activeUnits.remove(Units.gate)
-        for unit in [Units.settler, Units.watchdog, Units.snapshotter] { draft.uninstall(unit) }
+        for unit in [Units.standbyMonitor, Units.standby, Units.settler, Units.watchdog, Units.snapshotter] {
+            draft.uninstall(unit)
+        }
         // In this order, so that the unit is never taken for a host install.
         draft.remove(Paths.unit(Units.gate), Paths.udevRules)
         draft.removeDropIn(Paths.podDropIn(Units.gate))
@@ -48,7 +50,7 @@ enum Removal {
         }
         let data = [
             paths.gateOptions, paths.snapshotOptions, paths.indexers, paths.rejected, paths.mayRestart, paths.trial,
-            paths.authorities, paths.hosts, paths.shared, paths.providers,
+            paths.authorities, paths.hosts, paths.shared, paths.providers, paths.standby,
         ]
         let programs = (Paths.formerPrograms + Paths.programs).map(paths.program)
         // An installer that ended while it wrote has left the names with .new.

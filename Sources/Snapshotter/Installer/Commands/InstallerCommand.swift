@@ -16,6 +16,7 @@ package enum InstallerCommand {
         On the node:
           settle SETTINGS          after a start of containerd: adopts images, or undoes settings that fail
           remove SETTINGS          stops the gate, and removes all that install made
+          standby SETTINGS SOCKET  starts an agent on the node if no pod serves the control socket
           repair OPTION…           without the chart: repairs lost state; takes chunkctl snapshot-options
           config dump COMMAND…     prints the configuration of containerd's COMMAND, with its drop-ins and defaults
           config get DUMP NAME     prints snapshotter, root, address, hosts, sandbox, discard, selinux or legacy
@@ -44,7 +45,7 @@ package enum InstallerCommand {
             do { exit(try await run(words) ? 0 : 2) } catch { InstallLog.fail("\(error)") }
         }
         tolerating("cannot wait for signals") { try signals.wait() }
-        _exit(["supervise", "settle", "repair"].contains(words.first) ? 0 : 1)
+        _exit(["supervise", "settle", "repair", "standby"].contains(words.first) ? 0 : 1)
     }
 
     /// False for an invalid command line.
@@ -55,11 +56,18 @@ package enum InstallerCommand {
         }
         let rest = Array(words.dropFirst())
         switch (words.first, rest.count) {
-        case ("install", 0): try await install(inPod(.install))
+        case ("install", 0):
+            let machine = try inPod(.install)
+            let standby = Standby(machine.desired, files: machine.files)
+            defer { withExtendedLifetime(standby) {} }
+            try standby.suspend()
+            try await install(machine)
         case ("supervise", 0):
             let seconds = variables["SUPERVISE_SECONDS"].flatMap { UInt16($0) } ?? 60
+            let machine = try inPod(.install)
             try await Supervisor(
-                machine: inPod(.install), seconds: max(1, Int(seconds)), nodeAddress: variables["HUB_NODE_IP"]
+                machine: machine, standby: Standby(machine.desired, files: machine.files),
+                seconds: max(1, Int(seconds)), nodeAddress: variables["HUB_NODE_IP"]
             ).run()
         case ("plan", _) where [[], ["-o", "text"], ["-o", "json"]].contains(rest):
             let machine = try inPod(.install)
@@ -74,6 +82,8 @@ package enum InstallerCommand {
         case ("settle", 1): try await onNode(.settle, settings: rest[0])
         // systemd sets TRIGGER_UNIT (since 252) when the timer started this, and not for an administrator.
         case ("remove", 1): try await onNode(.remove(byTimer: variables["TRIGGER_UNIT"] != nil), settings: rest[0])
+        case ("standby", 2):
+            try await Standby(stored(.settle, in: rest[0]), files: NodeFiles(root: "")).monitor(controlSocket: rest[1])
         case ("repair", 1...):
             try await HostMachine(DesiredState(hostOptions: rest), root: "", variables: [:]).repairHost()
         case ("config", 1...) where try ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
@@ -97,11 +107,15 @@ package enum InstallerCommand {
         }
     }
 
-    private static func onNode(_ action: DesiredState.Action, settings: String) async throws {
+    private static func stored(_ action: DesiredState.Action, in settings: String) throws -> DesiredState {
         guard let text = NodeFiles(root: "").text(Directory.resolved(settings)) else {
             throw InstallError("cannot read \(settings)")
         }
-        let machine = HostMachine(try DesiredState(action, variables: text.assignments), root: "", variables: [:])
+        return try DesiredState(action, variables: text.assignments)
+    }
+
+    private static func onNode(_ action: DesiredState.Action, settings: String) async throws {
+        let machine = HostMachine(try stored(action, in: settings), root: "", variables: [:])
         let deadline = Monotonic.now.adding(milliseconds: 30_000)
         while true {
             switch try await machine.run() {

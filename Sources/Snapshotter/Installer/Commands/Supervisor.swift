@@ -6,6 +6,7 @@ internal import NodePlan
 /// The container `gate`: it keeps the node as desired for as long as the pod lives.
 struct Supervisor {
     let machine: HostMachine
+    let standby: Standby
     /// Between two looks at a node on which nothing seems to change.
     let seconds: Int
     /// Nil unless the agent serves the Hub to the node's pods.
@@ -21,6 +22,7 @@ struct Supervisor {
     private var report: OutcomeFile { OutcomeFile(pod: pod, log: log) }
 
     func run() async throws {
+        try standby.suspend()
         if machine.desired.isLeaving { return try await leave() }
         try serveNode()
         var listing: Task<Void, any Error>?
@@ -38,6 +40,7 @@ struct Supervisor {
             case .incomplete: report.write(.incomplete, machine.shortfall ?? "")
             case .failed, nil: break
             }
+            installStandby()
             let socket = machine.files.local(machine.runtime.address)
             if let nodeAddress, listing == nil, outcome != nil {
                 let client = ContainerdClient(socket: socket, timeout: .seconds(10))
@@ -63,6 +66,8 @@ struct Supervisor {
         }
     }
 
+    private func installStandby() { tolerating("cannot install the standby agent") { try standby.install() } }
+
     /// Runs the installer until it no longer waits for a quiet node. Nil after an error that may pass.
     private func converge() async -> Plan.Outcome? {
         let start = Monotonic.now
@@ -84,6 +89,7 @@ struct Supervisor {
                         log.say("waiting to restart containerd: \(reason)\(advice)")
                         complaints += 1
                     }
+                    installStandby()
                     // The next run also renews the lease.
                     let end = Monotonic.now.adding(milliseconds: seconds * 1000)
                     let awaitsCopies: Bool = reason == LayerCopier.reasonToWait
@@ -129,6 +135,7 @@ struct Supervisor {
                 try await Task.sleep(for: .milliseconds(500))
             }
             log.say("the images in use are complete")
+            tolerating("cannot remove the standby agent") { try standby.remove() }
         }
         try pod.write(Self.left, "")
         while true { try await Task.sleep(for: .seconds(3600)) }

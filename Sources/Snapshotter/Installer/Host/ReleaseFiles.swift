@@ -61,6 +61,12 @@ final class ReleaseFiles {
         }
     }
 
+    static func copy(_ source: File, to target: File) throws {
+        for offset in stride(from: 0, to: try source.size(), by: block) {
+            try target.writeAll(source.bytes(at: offset, count: block), at: offset)
+        }
+    }
+
     /// The gate may start the program at its path at any time, so only one that runs on this node gets there.
     func install(_ name: String, at path: String, on files: NodeFiles) throws {
         let source = try File(path: "\(programs)/\(name)", flags: O_RDONLY)
@@ -70,9 +76,7 @@ final class ReleaseFiles {
                 throw InstallError("this \(name) does not run on the node: it was not installed")
             }
         } fill: { copy in
-            for offset in stride(from: 0, to: try source.size(), by: Self.block) {
-                try copy.writeAll(source.bytes(at: offset, count: Self.block), at: offset)
-            }
+            try Self.copy(source, to: copy)
         }
         current[name] = FileStamp(path: files.local(path))
     }
