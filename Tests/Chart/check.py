@@ -52,8 +52,8 @@ def schema_errors(values):
 def check_mirror_pod(pod, values):
     """At most the hosts directory is writable, and not for the agent."""
     mirror = values["mirror"]
-    later = [("relay", path, True) for path in mirror["laterHostsDirs"]]
-    wanted = [("relay", mirror["hostsDir"], False), *later, ("restore", mirror["hostsDir"], False)] if mirror["hostsDir"] else []
+    later = dict.fromkeys(("later-hosts", "/" + path.split("/")[1], True) for path in mirror["laterHostsDirs"])
+    wanted = [("relay", mirror["hostsDir"], False), ("restore", mirror["hostsDir"], False), *later] if mirror["hostsDir"] else []
     if mirror["containerdRoot"]:
         wanted.append(("agent", mirror["containerdRoot"] + "/io.containerd.content.v1.content/blobs/sha256", True))
     paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
@@ -61,6 +61,8 @@ def check_mirror_pod(pod, values):
     found = [(container["name"], f"{paths[mount['name']]}/{mount.get('subPath', '')}".rstrip("/"), mount.get("readOnly", False))
              for container in containers for mount in container["volumeMounts"] if mount["name"] in paths]
     expect(found == wanted and len(paths) == len({path for _, path, _ in wanted}), f"a mirror-only pod mounts {found} of {paths}")
+    created = {volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume and volume["hostPath"]["type"] != "Directory"}
+    expect(created <= {mirror["hostsDir"]}, f"the kubelet may create {created}")
     expect(not HOST & {container["name"] for container in containers}, "a mirror-only pod has a privileged container")
     expect(pod["hostNetwork"], "containerd cannot reach the mirror")
 

@@ -106,6 +106,35 @@ import Testing
         #expect(try Directory.names(root.path) == [".later"])
     }
 
+    @Test func theDefaultNeedsACompleteCopyOfLaterDirectories() throws {
+        for name in [".later", ".node", ".node/etc"] { try Directory.create("\(root.path)/\(name)", mode: 0o755) }
+        let (later, original) = (root.path + "/.later", root.path + "/.node/etc/certs.d")
+        let hosts = NodeHosts(root.path, before: [later], areCopies: true)
+        func mirrored() throws -> [String] {
+            try HostsCopy(root: root.path + "/.node", source: "/etc/certs.d").write(to: later)
+            _ = try hosts.update(mirror, for: ["_default"])
+            return try NodeHosts.directories(in: root.path)
+        }
+        #expect(try hosts.update(mirror, for: ["_default"]).keys.sorted() == ["_default"])
+        let stamps = hosts.stamps()
+        #expect(try mirrored() == ["_default"])
+        #expect(hosts.stamps() != stamps && !Directory.exists(original))
+
+        try Directory.create(original, mode: 0o755)
+        try put("CA", in: ".node/etc/certs.d/a.example", as: "ca.crt")
+        symlink("/usr/other.crt", original + "/a.example/other.crt")
+        #expect(try mirrored() == ["_default", "a.example"])
+        let files: [String] = ["ca", "other"].map { "\(later)/a.example/\($0).crt" }
+        #expect(try RegistryHosts(toml: bytes("a.example")).server.caFiles == files)
+
+        for unknown in ["b.example", "a.example/hosts.toml"] {
+            symlink("/usr/unknown", "\(original)/\(unknown)")
+            #expect(try mirrored().isEmpty)
+            unlink("\(original)/\(unknown)")
+            #expect(try mirrored() == ["_default", "a.example"])
+        }
+    }
+
     @Test func whatAKilledRelayHasLeftIsRemoved() throws {
         try put("", in: "a.example", as: "ca.crt")
         #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)

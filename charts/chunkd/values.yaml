@@ -56,7 +56,7 @@ mirror:
   # -- containerd's `config_path` on mirror-only nodes. If empty, nothing is written, and the node's own settings must
   # name the mirror.
   hostsDir: /etc/containerd/certs.d
-  # -- The directories that follow it in `config_path`. They are mounted read-only, so that their settings keep applying.
+  # -- The directories that follow it in `config_path`. They are read without root, so that their settings keep applying.
   laterHostsDirs: [/etc/docker/certs.d]
   # -- containerd's root on mirror-only nodes. Its blobs are mounted read-only, so that no layer is stored twice. May be empty.
   containerdRoot: /var/lib/containerd

@@ -102,6 +102,34 @@ volumeMounts:
   - {name: hosts, mountPath: {{ quote .Values.mirror.hostsDir }}}
 {{- end -}}
 
+{{/* The top-level directories of mirror.laterHostsDirs, as YAML. They exist, so the kubelet creates nothing. */}}
+{{- define "chunkd.laterAncestors" -}}
+{{- $found := list -}}
+{{- range without .Values.mirror.laterHostsDirs .Values.mirror.hostsDir -}}
+{{- $found = append $found (regexFind "^/[^/]+" (clean .) | required "mirror.laterHostsDirs needs absolute paths below /") -}}
+{{- end -}}
+{{- toYaml (uniq $found) -}}
+{{- end -}}
+
+{{/* The container that copies mirror.laterHostsDirs for the relay. It sees no more than any user of the node. */}}
+{{- define "chunkd.laterHosts" -}}
+{{- $paths := without .Values.mirror.laterHostsDirs .Values.mirror.hostsDir -}}
+name: later-hosts
+command: {{- concat (list "/usr/bin/chunkctl" "mirror" "copy-hosts" "--root=/host") $paths | toYaml | nindent 2 }}
+{{ include "chunkd.imageFields" . }}
+# The relay trusts the copies, so this is neither the agent's user nor chunksnap's.
+securityContext:
+  {{- set (fromYaml (include "chunkd.unprivileged" .)) "runAsUser" (add .Values.agent.uid 2) | toYaml | nindent 2 }}
+resources: {{- toYaml .Values.gate.resources | nindent 2 }}
+volumeMounts:
+  {{- range $index, $path := include "chunkd.laterAncestors" . | fromYamlArray }}
+  - {name: ancestor-{{ $index }}, mountPath: {{ print "/host" $path | quote }}, readOnly: true}
+  {{- end }}
+  {{- range $index, $path := $paths }}
+  - {name: hosts-{{ $index }}, mountPath: {{ quote $path }}}
+  {{- end }}
+{{- end -}}
+
 {{/* What a mirror-only pod has instead of the installer's directories. */}}
 {{- define "chunkd.mirrorVolumes" -}}
 - {name: state, emptyDir: {}}
@@ -111,7 +139,10 @@ volumeMounts:
 {{- with .Values.mirror.hostsDir }}
 - {name: hosts, hostPath: {path: {{ quote . }}, type: DirectoryOrCreate}}
 {{- range $index, $path := without $.Values.mirror.laterHostsDirs . }}
-- {name: hosts-{{ $index }}, hostPath: {path: {{ quote $path }}, type: DirectoryOrCreate}}
+- {name: hosts-{{ $index }}, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+{{- end }}
+{{- range $index, $path := include "chunkd.laterAncestors" $ | fromYamlArray }}
+- {name: ancestor-{{ $index }}, hostPath: {path: {{ quote $path }}, type: Directory}}
 {{- end }}
 {{- end }}
 {{- with .Values.mirror.containerdRoot }}

@@ -103,6 +103,9 @@ spec:
         - {{ include "chunkd.relay" . | indent 10 | trim }}
         {{- if .Values.mirror.hostsDir }}
         - {{ include "chunkd.restore" . | indent 10 | trim }}
+        {{- if without .Values.mirror.laterHostsDirs .Values.mirror.hostsDir }}
+        - {{ include "chunkd.laterHosts" . | indent 10 | trim }}
+        {{- end }}
         {{- end }}
         {{- else }}
         - name: gate

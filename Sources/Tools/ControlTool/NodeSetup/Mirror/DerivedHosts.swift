@@ -89,7 +89,7 @@ struct DerivedHosts {
         var entries: [String: GeneratedDirectory.Entry] = [:]
         var unreadable: [String] = []
         let copy: RegistryHosts = hosts.mappingFiles { [root] path in
-            guard let bytes = try? root.contents(path, limit: RegistryHosts.maxCertificateBytes) else {
+            guard let bytes = try? root.contents(path, limit: RegistryHosts.maxCertificateBytes), !bytes.isEmpty else {
                 unreadable.append(path)
                 return nil
             }

@@ -17,7 +17,7 @@ struct MirrorCommand: AsyncParsableCommand {
             """,
         subcommands: [
             InstallMirrorCommand.self, RemoveMirrorCommand.self, MirrorStatusCommand.self, DeriveMirrorCommand.self,
-            RelayMirrorCommand.self, RestoreHostsCommand.self,
+            RelayMirrorCommand.self, RestoreHostsCommand.self, CopyHostsCommand.self,
         ])
 }
 

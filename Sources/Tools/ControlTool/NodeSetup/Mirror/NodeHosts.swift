@@ -8,13 +8,17 @@ struct NodeHosts {
     let path: String
 
     private let laterRoots: [String]
+    private let areCopies: Bool
     private let root = NodeRoot("/")
 
     /// Where a directory is prepared or deleted, since an empty one would hide others too. No registry has this name.
     private var draft: String { path + "/.chunkd" }
 
-    /// - Parameter laterRoots: the directories that follow in containerd's `config_path`.
-    init(_ path: String, before laterRoots: [String] = []) {
+    /// - Parameters:
+    ///   - laterRoots: the directories that follow in containerd's `config_path`.
+    ///   - areCopies: whether each of them is a `HostsCopy`.
+    init(_ path: String, before laterRoots: [String] = [], areCopies: Bool = false) {
+        self.areCopies = areCopies
         self.path = path
         self.laterRoots = laterRoots
     }
@@ -24,6 +28,7 @@ struct NodeHosts {
         var found: [String: [FileStamp?]] = [:]
         // `update` reports what cannot be listed.
         for parent in [path] + laterRoots {
+            found[parent] = [FileStamp(path: HostsCopy.statusPath(in: parent))]
             for name in (try? Self.directories(in: parent)) ?? [] {
                 let directory: String = "\(parent)/\(name)"
                 found[directory] = ((try? root.names(directory)) ?? []).map { FileStamp(path: "\(directory)/\($0)") }
@@ -53,6 +58,7 @@ struct NodeHosts {
         }
         do {
             var missing = Set(registries.filter { applying(to: $0) == nil })
+            if areCopies, !missing.isEmpty { try laterRoots.forEach(HostsCopy.check) }
             let later = try LaterHosts(missing.isEmpty ? [] : laterRoots)
             if missing.contains(all) { missing.formUnion(later.directories.keys.filter { applying(to: $0) == nil }) }
             // `_default` comes last and goes first, so that it never hides a registry's settings.

@@ -20,13 +20,13 @@ struct RelayMirrorCommand: AsyncParsableCommand {
 
     @Option(help: "The socket of chunkd's mirror.") var to: String
     @Option(help: "containerd's hosts directory, which names the mirror while this runs.") var certsDir: String?
-    @Option(help: "A directory that follows it in containerd's config_path.") var laterDir: [String] = []
+    @Option(help: "The copy of a directory that follows it in containerd's config_path.") var laterDir: [String] = []
     @Option(help: "ADDRESS:PORT for the liveness probe.") var liveness: String?
     @Option(help: "Directory to generate for chunkd's hostsDir.") var forAgent: String?
     @Option(help: "Numeric ID of the group that may read --for-agent.") var group: UInt32?
     @OptionGroup var connection: ConnectionOptions
 
-    private var hosts: NodeHosts? { certsDir.map { NodeHosts($0, before: laterDir) } }
+    private var hosts: NodeHosts? { certsDir.map { NodeHosts($0, before: laterDir, areCopies: true) } }
 
     func run() async throws {
         let settings: AgentSettings = try connection.settings()
