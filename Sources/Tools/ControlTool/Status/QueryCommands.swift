@@ -131,7 +131,9 @@ enum StatText {
         let absence = stat.mirrorOnly == true ? "none (mirror only)" : "DISCONNECTED"
         let gate = stat.gateConnected ? "connected, engine \(engine)" : absence
         let harm = stat.integrity
-        let quota = stat.quotaBytes == 0 ? "" : " of \(Table.bytes(stat.quotaBytes))"
+        let mirror: MirrorStat? = stat.mirrorOnly == true ? stat.mirror : nil
+        let limit: UInt64 = mirror?.quotaBytes ?? stat.quotaBytes
+        let quota = limit == 0 ? "" : " of \(Table.bytes(limit))"
         let earlier = harm.integrityGaps == 0 ? "" : " (\(harm.integrityGaps) earlier)"
         let rows = [
             ("uptime", Table.seconds(stat.uptimeSeconds)),
@@ -141,7 +143,7 @@ enum StatText {
             ("cache misses", "\(reads.misses)" + (latency ?? "")),
             ("blocked readers", blocked),
             ("failed reads", "\(reads.denied)"),
-            ("cache", Table.bytes(stat.cacheBytes) + quota),
+            ("cache", Table.bytes(mirror?.cacheBytes ?? stat.cacheBytes) + quota),
             ("memory", Table.bytes(stat.agentMemoryBytes)),
             ("corrupt data rejected", "\(harm.mismatches)"),
             ("damaged on disk", "\(harm.verifyFailures)"),
