@@ -37,19 +37,31 @@ final class MirrorBytes: StreamedBody {
         return bytes?.count == range.count ? bytes : nil
     }
 
+    /// The same, read straight into the buffer that is sent.
+    private static func slice(_ range: Range<UInt64>, of file: File) -> ByteBuffer? {
+        var buffer: ByteBuffer = ByteBufferAllocator().buffer(capacity: range.count)
+        let count: Int? = tolerating("cannot read a blob of the mirror") {
+            try buffer.writeWithUnsafeMutableBytes(minimumWritableBytes: range.count) {
+                try file.readAll(
+                    into: UnsafeMutableRawBufferPointer(rebasing: $0[..<range.count]), at: range.lowerBound)
+            }
+        }
+        return count == range.count ? buffer : nil
+    }
+
     func next() async -> ByteBuffer? {
         let from = offset.withLock { $0 }
         guard from < end else { return nil }
-        let read: [UInt8]? =
+        let read: ByteBuffer? =
             switch await place(from) {
             case .file(let file, let there):
-                await disk.run { [end] in Self.read(from..<min(from + Self.sliceBytes, there, end), of: file) }
-            case .byte(let byte): [byte]
+                await disk.run { [end] in Self.slice(from..<min(from + Self.sliceBytes, there, end), of: file) }
+            case .byte(let byte): ByteBuffer(integer: byte)
             case nil: nil
             }
         // Without bytes the connection is cut, and the client goes on at the registry.
         guard let bytes = read else { return nil }
-        offset.withLock { $0 += UInt64(bytes.count) }
-        return ByteBuffer(bytes: bytes)
+        offset.withLock { $0 += UInt64(bytes.readableBytes) }
+        return bytes
     }
 }
