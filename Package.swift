@@ -415,7 +415,7 @@ let package = Package(
                 "TestSupport", logging,
             ]),
         tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
-        tests("InstallerTests", ["Installer", "NodePlan", "NodeTestSupport"]),
+        tests("InstallerTests", ["Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
         tests("IntegrityTests", ["ChunkCore", "Integrity"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(

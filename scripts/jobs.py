@@ -60,7 +60,7 @@ SLOW_SCENARIOS = {
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
-SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release"
+SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release stands_by"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"
@@ -152,7 +152,7 @@ TEST = [
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
-KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600, "offload": 350, "pools": 500}
+KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "relabeled": 300}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),

@@ -66,7 +66,6 @@ class APIServer(http.server.BaseHTTPRequestHandler):
             "/api/v1/nodes": {"apiVersion": "v1", "kind": "NodeList", "items": APIServer.nodes},
             "/api/v1/namespaces/chunkd/secrets/chunkd-ca": APIServer.secret,
             "/api/v1/namespaces/chunkd/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
-            "/api/v1/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
             "/apis/spire.spiffe.io/v1alpha1/clusterspiffeids": {
                 "apiVersion": "spire.spiffe.io/v1alpha1", "kind": "ClusterSPIFFEIDList", "items": APIServer.spiffe_ids},
             "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd": APIServer.daemon_set,

@@ -2,7 +2,7 @@
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
 scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
-    keeps_link_counts embeds)
+    keeps_link_counts embeds stands_by)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -520,4 +520,23 @@ setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/contain
     installs
     is_default || fail "the pod does not repair k3s after the loss of the programs"
     removes
+}
+
+# A killed pod is replaced by the standby agent, which gives way to the next pod.
+stands_by() {
+    local list=$root/usr/share/chunkd/agent-files
+    on sh -c 'cd / && sha256sum usr/bin/chunkd $(ldd usr/bin/chunkd | grep -o "/[^ ]*" | sed "s|^/lib|/usr/lib|; s|^/||")' >"$list"
+    install -D "$root/etc/pod.yaml" "$root/etc/chunkd/config.yaml"
+    installs
+    start_pod chunkgate-host supervise
+    await on systemctl is-active chunkd-standby-monitor
+    end_pod
+    await on sh -c 'chunkctl version | grep "chunkgate connected"'
+    [ "$(on grep -cP '^(Uid:(\t64710){4}|CapBnd:\t0+)$' "/proc/$(on systemctl show -P MainPID chunkd-standby)/status")" = 2 ] ||
+        fail "the standby agent has privileges"
+    installs
+    ! on systemctl is-active --quiet chunkd-standby || fail "the standby agent does not give way"
+    on systemctl start chunkd-standby
+    removes
+    rm -r "$list" "$root/etc/chunkd"
 }
