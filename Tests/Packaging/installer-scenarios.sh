@@ -2,7 +2,7 @@
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
 scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
-    keeps_link_counts embeds stands_by)
+    keeps_link_counts stands_by embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
