@@ -13,8 +13,9 @@ private struct Outage {
     var requests: [(source: FetchSource, at: Duration)] = []
     var failure: FetchScheduler.FailureReason?
 
-    init(repositories: Int = 1) {
+    init(repositories: Int = 1, expectsSuccessor: Bool = false) {
         var limits: FetchLimits = FetchLimits()
+        limits.expectsSuccessor = expectsSuccessor
         limits.outage = FetchLimits.Outage(deadline: .seconds(600), gateDeadline: .seconds(30))
         scheduler = FetchScheduler(limits: limits)
         scheduler.register(
@@ -88,6 +89,12 @@ private struct Outage {
         var outage: Outage = Outage()
         let isResident: Bool = try outage.run { _, _ in down }
         #expect(!isResident && outage.failure == .deadline && outage.now == .seconds(600))
+    }
+
+    @Test func aRefusedReaderWaitsForTheNextAgent() throws {
+        var outage = Outage(expectsSuccessor: true)
+        _ = try outage.run { _, _ in .failure(.permanent) }
+        #expect(outage.failure == .deadline && outage.now == .seconds(600))
     }
 
     @Test func aThrottledMinuteCostsOneRequest() throws {

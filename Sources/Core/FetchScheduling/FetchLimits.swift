@@ -67,6 +67,8 @@ package struct FetchLimits: Sendable, Equatable {
     /// Replaces `deadline` as the time after which a reader's chunk fails; nil when reads do not wait through outages.
     package var outage: Outage?
     package var readerDeadline: Duration { outage?.deadline ?? deadline }
+    /// Whether readers wait after a refusal as they do for a peer, since the next agent may have more sources.
+    package var expectsSuccessor: Bool = false
     /// Time without a single chunk from any source after which a blob is reported as unavailable.
     package var unavailableAfter: Duration = .seconds(600)
     /// Time after which a reader is slow. Background work goes on then, since this reader's registry is in trouble and

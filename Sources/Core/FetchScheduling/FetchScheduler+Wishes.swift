@@ -113,7 +113,7 @@ extension FetchScheduler {
         states[key]?.turns = 0
         states[key]?.hedgeAfter = located.hedgeAfter
         states[key]?.peerWait = located.wait
-        states[key]?.expectsPeer = located.expectsPeer
+        states[key]?.expectsPeer = located.expectsPeer || limits.expectsSuccessor
         if mayAskPeers, let again = located.again { return pause(key, again, now) }
         if mayAskPeers, state.rank != .demand, state.peerTries >= limits.peerTries, sources.first?.peer != nil {
             // No reader is blocked, so the registry is not asked: other nodes in the same position would ask it as

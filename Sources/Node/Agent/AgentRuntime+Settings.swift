@@ -1,3 +1,4 @@
+import ChartPrograms
 import Cluster
 import ControlAPI
 import FetchScheduling
@@ -51,6 +52,7 @@ extension FetchEngine.Settings {
         limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
         limits.deadline = settings.fetch.deadline
         limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
+        limits.expectsSuccessor = PodEnvironment().isStandby
         // Half of the requests are for readers, which come first. Background fetches start with up to three.
         limits.demandRanges = max(1, settings.fetch.parallel / 2)
         limits.speculativeRanges = max(1, min(3, settings.fetch.parallel / 4))
