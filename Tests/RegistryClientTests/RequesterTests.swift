@@ -45,6 +45,30 @@ import Testing
         #expect(await !restarted.isAnonymous(try Reference("\(name)@\(FakeRegistry.digest)")))
     }
 
+    @Test(arguments: [nil, "wrong", "pod"] as [String?])
+    func theNodeItselfGetsNothingFromItsPods(password: String?) async throws {
+        let registry = try FakeRegistry(accepting: "pod")
+        defer { registry.stop() }
+        let (client, name) = (client(registry, password: password), registry.host + "/a")
+        let image = try Reference("\(name)@\(FakeRegistry.digest)")
+        var configuration: RegistryConfiguration = client.configuration
+        configuration.pullCredentials = PullCredentialStore(.memory, directory: registry.directory.path + "/pulls")
+        client.reconfigure(configuration)
+        await configuration.pullCredentials?.store(.user("pod"), for: image)
+        await configuration.requestCredentials?.store(.user("pod"), for: image)
+        try await client.model(name)
+        #expect(try await client.readError(name) == nil)
+
+        let node: RegistryClient = client.acting(for: Requester(nodeFor: image))
+        let manifest: FetchedManifest? = try? await node.manifest(Reference(name))
+        #expect((manifest != nil) == (password == "pod"))
+        let refused: Int = registry.count("password=wrong")
+        let read = try await client.acting(for: Requester(nodeFor: image)).readError(name)
+        #expect(read?.code == (password == "pod" ? nil : .unauthorized))
+        #expect(registry.count("password=wrong") == refused)
+        #expect(try await client.readError(name) == nil)
+    }
+
     @Test func anOpenManifestDoesNotMakeProtectedFilesPublic() async throws {
         let registry = try FakeRegistry(accepting: "pod", "manifests")
         defer { registry.stop() }

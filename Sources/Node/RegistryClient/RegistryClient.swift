@@ -14,6 +14,7 @@ package struct RegistryClient: Sendable {
     private struct Setup {
         let configuration: RegistryConfiguration
         let authenticator: Authenticator
+        var withoutLentCredentials: RegistryClient?
 
         init(_ configuration: RegistryConfiguration) {
             self.configuration = configuration
@@ -69,6 +70,22 @@ package struct RegistryClient: Sendable {
         observer = other.observer
         transfers = other.transfers
         spools = budget.map { BlobSpools($0) }
+    }
+
+    /// A client without the credentials of pulls and requests, and without the tokens, redirects and copies that came
+    /// from them. It is kept, so that a refused password is not repeated for each image.
+    var withoutLentCredentials: RegistryClient {
+        if let known = setup.withLock({ $0.withoutLentCredentials }) { return known }
+        let client = RegistryClient(self, showing: .configured, budget: budget)
+        return setup.withLock { setup in
+            if let known = setup.withoutLentCredentials { return known }
+            var own: RegistryConfiguration = setup.configuration
+            own.pullCredentials = nil
+            own.requestCredentials = nil
+            client.reconfigure(own)
+            setup.withoutLentCredentials = client
+            return client
+        }
     }
 
     /// The same client on behalf of a caller that brought credentials, or must not use the node's.

@@ -36,6 +36,17 @@ def test_private_image(pools):
         pools.check_refused(tenant, pools.by_digest(image))
 
 
+def test_secret_of_a_pod_on_the_holder(pools):
+    """It admits neither the pod's image nor another one of that repository."""
+    (holder,), worker = pools.add_holders(1), pools.add()
+    own, other = (pools.app("private/victim", 1) for _ in range(2))
+    for node, image in ((holder, own), (worker, other)):
+        pools.run(node, image)
+        pools.check_not_retainable(node, image.reference, "may not pull")
+    holder.containerd.remove_all()
+    eventually("the image goes with its pod", holder.images, lambda found: not {own.manifest, other.manifest} & set(found))
+
+
 def test_member_that_declares_a_budget(pools):
     """Even with credentials, it learns nothing until it is certified."""
     member, late = pools.add_holders(2, is_certified=False, registries=pools.login())

@@ -66,7 +66,7 @@ struct ManifestLoader: Sendable {
         if reference.isHub, let known = dependencies.publicManifests, requester?.hasOwnHub != true {
             return try await fetch(model: reference, known)
         }
-        guard let known = dependencies.publicManifests, requester == nil, !reference.isHub else {
+        guard let known = dependencies.publicManifests, requester?.isNode != false, !reference.isHub else {
             return try await registry.manifest(reference)
         }
         let found: FetchedManifest

@@ -105,13 +105,17 @@ package struct ImageResolver {
             }
         }
         let manifest: ResolvedManifest = try await loader.fetchManifest(reference)
-        // A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
+        try await proveDownload(of: manifest)
+        return (manifest, Self.canonical(reference))
+    }
+
+    /// A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.
+    func proveDownload(of manifest: ResolvedManifest) async throws {
         let inline: Set<Digest> = Set(manifest.image.files.filter { $0.data != nil }.map(\.digest))
         let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
-        if !reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
+        if !manifest.request.reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
             try await dependencies.registry(for: manifest).proveAccess(to: largest, of: manifest.request.reference)
         }
-        return (manifest, Self.canonical(reference))
     }
 
     /// The reference's digest, unless that names the whole artifact from which the reference selects files.

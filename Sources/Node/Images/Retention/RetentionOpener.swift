@@ -26,18 +26,15 @@ struct RetentionOpener {
     /// The manifest, as its registry gives it to this node's own credentials.
     func resolve(_ offer: RetentionOffer) async throws -> ResolvedManifest {
         let reference = try Reference(offer.reference)
-        var manifest: ResolvedManifest = try await opener.resolver.loader.fetchManifest(reference)
+        var loader: ManifestLoader = opener.resolver.loader
+        loader.requester = Requester(nodeFor: reference)
+        var manifest: ResolvedManifest = try await loader.fetchManifest(reference)
         guard manifest.digest == offer.manifest else {
             throw RegistryError(.notFound, "\(offer.reference) is another image")
         }
         let isPrivate: Bool = try await decidePrivacy(of: manifest, isOfferedAsPublic: offer.isPublic == true)
         if isPrivate, !allowsPrivateImages { throw Self.privateImage }
-        // A registry may show manifests to clients that cannot download. Each file of a model has its own proof.
-        if !manifest.isModel, isPrivate,
-            let largest = manifest.document.layers.max(by: { $0.size < $1.size })
-        {
-            try await opener.dependencies.registry.proveAccess(to: largest, of: manifest.request.reference)
-        }
+        if isPrivate { try await opener.resolver.proveDownload(of: manifest) }
         manifest.request.priority = .preheat
         manifest.request.isRetention = true
         manifest.request.provenFiles = Monitor([:])

@@ -10,9 +10,16 @@ package final class Requester: Sendable {
     let credential: Result<RegistryCredential?, RegistryError>
     /// The client of an exclusive request to a registry.
     fileprivate let client: Mutex<RegistryClient?> = Mutex(nil)
+    /// Whether it is the node itself, which must not benefit from the credentials of its pods and callers.
+    package let isNode: Bool
+
+    package init(nodeFor reference: Reference) {
+        (credentials, self.reference, isNode) = (RequestCredentials(), reference, true)
+        credential = .success(nil)
+    }
 
     package init(_ credentials: RequestCredentials, for reference: Reference) {
-        (self.credentials, self.reference) = (credentials, reference)
+        (self.credentials, self.reference, isNode) = (credentials, reference, false)
         credential = Result { () throws(RegistryError) in try Self.credential(in: credentials, for: reference) }
     }
 
@@ -41,10 +48,11 @@ extension RegistryClient {
         requester.flatMap { $0.reference.name == repository && configuration.actsForNode ? $0 : nil }
     }
 
-    /// The client for an exclusive request to a registry, which shares no token, redirect or copy with this one. Nil
-    /// for other requests.
+    /// The client for an exclusive request to a registry, or the node's own. It shares no token, redirect or copy with
+    /// this one. Nil for other requests.
     func exclusiveClient(for reference: Reference) throws(RegistryError) -> RegistryClient? {
         guard !reference.isHub, let requester = requester(for: reference.name) else { return nil }
+        if requester.isNode { return withoutLentCredentials }
         let credential: RegistryCredential? = try requester.credential.get()
         guard requester.isExclusive else { return nil }
         return requester.client.withLock { client in
