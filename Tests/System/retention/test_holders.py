@@ -1,5 +1,6 @@
 """Retention heals, and stays within its budget."""
 
+import contextlib
 import os
 import shutil
 import time
@@ -86,6 +87,22 @@ def test_share_outlasts_containerds_removal(pools, budget):
     pools.check_not_downloaded(*image.layers, nodes=2 * len(holders))
     pools.night(holders[0])
     pools.check_morning(image)
+
+
+@pytest.mark.parametrize("is_agent_down", [False, True])
+def test_budget_after_many_removals(pools, is_agent_down):
+    """The small holder has run three times its budget."""
+    (holder,), _ = pools.add_holders(1, "16MiB"), pools.add_holders(2, "64MiB")
+    images = [pools.app(f"app-{number}", 8) for number in range(6)]
+    for each in images:
+        pools.run(holder, each)
+    for each in images:
+        pools.await_state(each.manifest)
+    with holder.agent_stopped() if is_agent_down else contextlib.nullcontext():
+        holder.containerd.remove_all()
+    eventually("the budget holds", lambda: pools.stored(holder), lambda stored: stored <= 16 * MEBIBYTE)
+    for each in images:
+        eventually("a copy is left", lambda manifest=each.manifest: pools.state(manifest), lambda state: state.get("copies"))
 
 
 def test_loss_of_a_zone(pools):

@@ -46,6 +46,7 @@ final class HeldImages {
     private struct Ledger: Codable, Equatable {
         var images: [RetentionOffer] = []
         var retained: [Digest] = []
+        var inContainerd: [Digest]?
         var claims: [String: UInt64] = [:]
     }
 
@@ -135,6 +136,7 @@ final class HeldImages {
 
     /// Follows the gate's images, keeps the limits, and begins the attempts that are due.
     func update(hasRoom: Bool) async {
+        await followContainerd()
         guard table.isComplete else { return }
         self.hasRoom = hasRoom
         for (image, entry) in entries where running[image] == nil {
@@ -159,6 +161,17 @@ final class HeldImages {
         }
         tellPeers()
         beginAttempts()
+    }
+
+    /// Catches up with what containerd has pulled and removed while this process was away.
+    private func followContainerd() async {
+        table.inContainerd.formUnion(table.retained.filter(table.isMounted))
+        for image in table.inContainerd where table.isComplete && !table.isMounted(image) {
+            await toleratingAbsence("cannot release a removed image") { () async throws -> Void in
+                if table.withShare.contains(image) { _ = try await opener.evictor.removeIfUnused(image) }
+                if !table.isMounted(image) { table.inContainerd.remove(image) }
+            }
+        }
     }
 
     /// Removes retained images, and opens them again without their data.
@@ -219,6 +232,7 @@ final class HeldImages {
 
     private func open(_ entry: Entry) async {
         let image: Digest = entry.offer.manifest
+        if table.states[image]?.info.isPartial == true { table.inContainerd.insert(image) }
         do {
             // The node's own image may have come with a pod's credentials, and its share outlasts that pod.
             if table.states[image]?.info.mounted != false || !table.retained.contains(image) {
@@ -301,6 +315,7 @@ final class HeldImages {
         }
         saved = found ?? Ledger()
         table.retained = Set(saved.retained)
+        table.inContainerd.formUnion(saved.inContainerd ?? [])
         for (hex, bits) in saved.claims { if let id = Digest(hex: hex) { claims[id] = bits } }
         for offer in saved.images {
             guard let repository = offer.repository, opener.peers.policy.policy(of: repository) != .none else {
@@ -316,6 +331,7 @@ final class HeldImages {
     func save() async {
         let ledger = Ledger(
             images: offers.values.sorted { $0.manifest < $1.manifest }, retained: table.retained.sorted(),
+            inContainerd: table.inContainerd.sorted(),
             claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value })
         guard ledger != saved else { return }
         await tolerating("cannot save the ledger of retention") { () async throws -> Void in

@@ -37,8 +37,6 @@ final class Holder {
     private static let retryInterval: Duration = .seconds(10)
     /// A holder that has failed this often to open what others hold leaves its share to them.
     private static let maxFailures: Int = 3
-    /// Time for which a layer's excess may stay above the budget while its share has no other copy.
-    private static let excessTimeout: Duration = .seconds(3600)
 
     let budget: UInt64
     let images: HeldImages
@@ -46,6 +44,8 @@ final class Holder {
     private(set) var inventory: Inventory?
     private(set) var isHandedOver: Bool = false
     var isDraining: Bool = false { didSet { images.changes.wake() } }
+    /// Whether it waits for other holders' inventories to get back into its budget.
+    var awaitsTurn: Bool { usedBytes > budget && !trimmer.images.isEmpty }
     private let opener: ImageOpener
     private let peers: RetentionPeers
     private var layers: [WireID: Layer] = [:]
@@ -53,8 +53,7 @@ final class Holder {
     private var overhead: UInt64 = 0
     /// `usedBytes` without the layers' excess.
     private var shareBytes: UInt64 = 0
-    /// The layer whose excess is removed next.
-    private var trimming: (layer: WireID, since: ContinuousClock.Instant)?
+    private var trimmer = ExcessTrimmer()
     private var measuredAt: ContinuousClock.Instant = .now
     private var others: [NodeName: (inventory: Inventory, requestedAt: Duration)] = [:]
     /// When each layer last had nothing to copy.
@@ -136,7 +135,11 @@ final class Holder {
         others = others.filter { name, _ in members.contains { $0.name == name } }
         for (name, other) in others { planner.receive(other.inventory, from: name, requestedAt: other.requestedAt) }
         let usable: UInt64 = min(budget, usedBytes + room)
-        let recopied: Set<WireID> = layersToRecopy(isFull: usedBytes > budget || room == 0)
+        trimmer.choose(
+            among: layers.map { ExcessTrimmer.Layer(id: $0, images: $1.images, excess: $1.excess) },
+            overrun: usedBytes - min(usedBytes, budget), isDiskFull: room == 0, now: peers.now,
+            hasOtherCopy: hasOtherCopy)
+        let recopied: Set<WireID> = trimmer.layers
         var actions: RetentionActions = await Self.plan(
             &planner, holdings(planner), images.offers.values.map(\.ids), recopied,
             budget: usable - min(usable, overhead), isDraining: isDraining, now: peers.now)
@@ -147,13 +150,15 @@ final class Holder {
         }
         actions.surplus.subtract(recopied)
         chooseImages(actions, planner)
-        if let trimming, mayTrim || usedBytes > budget && trimming.since + Self.excessTimeout < .now {
-            await images.reopen(layers[trimming.layer]?.images ?? [])
-        }
+        if mayTrim || trimmer.isOverdue { await images.reopen(Array(trimmer.images)) }
         await images.update(hasRoom: room > 0 && !isDraining)
         // On a full disk, the kubelet evicts pods unless a removal frees its space at once.
         let kept: Set<Digest> = room > 0 ? Set(images.offers.keys) : []
-        if exchange(&table.withShare, with: kept) != kept { await opener.evictor.kept.tell() }
+        if exchange(&table.withShare, with: kept) != kept {
+            // The ledger must know whatever the gate keeps while this process is away.
+            await images.save()
+            await opener.evictor.kept.tell()
+        }
         let hasCopied: Bool = await copy(
             actions.downloads, within: min(room, budget - min(budget, shareBytes)), &planner)
         settle(actions, plannedAt: start)
@@ -262,17 +267,9 @@ final class Holder {
 
     // MARK: - Carrying out a plan
 
-    /// Updates `trimming`, and returns the layers that go with its images. The gate cannot drop a part of a layer.
-    private func layersToRecopy(isFull: Bool) -> Set<WireID> {
-        guard isFull, let (id, layer) = layers.max(by: { ($0.value.excess, $0.key) < ($1.value.excess, $1.key) }),
-            layer.excess > 0
-        else {
-            trimming = nil
-            return []
-        }
-        if trimming?.layer != id { trimming = (id, .now) }
-        let removed = Set(layer.images)
-        return Set(layers.filter { $1.images.allSatisfy(removed.contains) }.keys)
+    private func hasOtherCopy(_ id: WireID) -> Bool {
+        let own: SegmentSet = inventory?[id]?.held ?? SegmentSet()
+        return others.values.compactMap { $0.inventory[id]?.held }.reduce(own) { $0.subtracting($1) }.isEmpty
     }
 
     /// Marks the images to evict, and the evicted ones to open again. The gate drops a layer with its last image.

@@ -385,6 +385,7 @@ package final class GateSync {
                 if info.mounted { try await serveMounted(found) }
                 return true
             }
+            if isHere, info.mounted { table.inContainerd.insert(digest) } else { table.inContainerd.remove(digest) }
             guard isHere else { return }
             if info.mounted {
                 hydrator.hasten(digest)

@@ -42,6 +42,8 @@ package final class ImageTable {
     package internal(set) var retained: Set<Digest> = []
     /// The images of which it holds a share, including its own. They stay when containerd removes them.
     var withShare: Set<Digest> = []
+    /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
+    var inContainerd: Set<Digest> = []
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 
