@@ -43,6 +43,18 @@ import Testing
     }
 }
 
+@Suite struct RetainedFileTests {
+    @Test(arguments: [(0, 60), (100, 160), (200, 200)] as [(UInt64, UInt64)])
+    func spaceIsReservedOnlyWhileBytesArrive(arriving: UInt64, expected: UInt64) async {
+        var checks: UInt64 = 0
+        await FileDeliveries.awaitArrival(of: 200) {
+            checks += 1
+            return 200 - min(checks, arriving)
+        }
+        #expect(checks == expected)
+    }
+}
+
 @Suite struct RetentionDrainTests {
     @Test(arguments: RetentionProgress.Reason.allCases, [false, true])
     func aDrainWaitsOnlyForWhatMayBeRetained(reason: RetentionProgress.Reason, expectsIndex: Bool) {

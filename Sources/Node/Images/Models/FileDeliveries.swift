@@ -36,6 +36,8 @@ package final class FileDeliveries: Sendable {
 
     /// A client resumes a cut response at once. It must get the error then, or it would cause downloads without end.
     private static let failureLifetime: Duration = .seconds(15)
+    /// One per second. A client that has stopped reading must not keep the disk's room from other downloads.
+    private static let maxIdleChecks: Int = 60
 
     private let opener: ImageOpener
     private let downloads: DownloadBoard
@@ -125,7 +127,7 @@ package final class FileDeliveries: Sendable {
             model.content, blob, for: range, opener.dependencies, work: work, relay: model.relay, grant: model.grant)
     }
 
-    /// A file with an index arrives while it is read. This counts it in the disk budget until it is complete.
+    /// A file with an index arrives while it is read. This counts it in the disk budget meanwhile.
     private func reservingSpace(for model: Model, then deliver: () -> Void) async throws {
         func absentBytes() async -> UInt64 {
             let found: GateClient.Opened? = await toleratingAbsence("cannot measure a stored file") {
@@ -140,11 +142,21 @@ package final class FileDeliveries: Sendable {
             ofFiles: [model.content.layerID: total], isOptional: true, isPreheat: false)
         defer { budget.end(download) }
         deliver()
-        var left: UInt64 = total
-        while left > 0 {
+        try await Self.awaitArrival(of: total) {
             try await Task.sleep(for: .seconds(1))
-            left = min(total, await absentBytes())
+            let left: UInt64 = min(total, await absentBytes())
             budget.note(download, done: total - left, of: total)
+            return left
+        }
+    }
+
+    /// Returns when no bytes are left, or none have arrived for `maxIdleChecks`.
+    static func awaitArrival(of total: UInt64, check: () async throws -> UInt64) async rethrows {
+        var (least, idleChecks): (UInt64, Int) = (total, 0)
+        while least > 0, idleChecks < maxIdleChecks {
+            let left: UInt64 = try await check()
+            idleChecks = left < least ? 0 : idleChecks + 1
+            least = min(least, left)
         }
     }
 
