@@ -81,6 +81,16 @@ def test_pod_on_a_holder(pools):
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("is_tag_offered", [False, True])
+def test_explain_on_a_holder(pools, is_tag_offered):
+    (holder,), image = pools.add_holders(1), pools.app(mebibytes=1)
+    pools.retain(pools.add(), (image if is_tag_offered else pools.by_digest(image)).reference)
+    holder.containerd.pull(image)
+    with holder.containerd.container(image):
+        equal({blob["blob"] for blob in holder.control("explain", image.reference)["blobs"]}, {layer.diff_id for layer in image.layers})
+
+
+@pytest.mark.long
 def test_beside_an_older_node(pools, previous):
     old = pools.add(previous)
     holders, worker, image = pools.add_holders(3), pools.add(), pools.app()

@@ -17,12 +17,14 @@ extension ImageService {
         }
     }
 
-    /// The manifest for which the digest in `text` stands, if chunkd has that image or has left it to containerd.
-    /// The registry is asked only for an index that the node does not know.
+    /// The manifest for which `text` stands, if chunkd has that image or has left it to containerd.
+    /// The registry is asked only for a tag or an index that the node does not know.
     @ImageActor
     package func manifest(aliased text: String) async -> Digest? {
         let reference: Reference? = Digest(text) == nil ? try? Reference(text) : nil
-        guard let digest = Digest(text) ?? reference?.digest, reference?.isHub != true else { return nil }
+        var named: Digest? = Digest(text) ?? reference?.digest
+        if named == nil, let reference, !reference.isHub { named = await self.digest(ofTag: reference) }
+        guard let digest: Digest = named, reference?.isHub != true else { return nil }
         func isKnown(_ manifest: Digest) -> Bool {
             table.states[manifest] != nil || dependencies.reports.leftToContainerd("\(manifest)") != nil
         }
@@ -34,6 +36,21 @@ extension ImageService {
         let manifests: [Digest] = table.states.keys.sorted()
         return await dependencies.disk.run { [content = dependencies.content] in
             manifests.first { content.listing(of: $0)?.files.contains(.config(digest)) == true }
+        }
+    }
+
+    /// chunkgate gives containerd a retained image without a request to this agent, which so never learns the tag.
+    @ImageActor
+    private func digest(ofTag reference: Reference) async -> Digest? {
+        let running: [Digest] = table.states.keys.filter {
+            table.isMounted($0) && table.states[$0]?.repository?.name == reference.name
+        }
+        guard !running.isEmpty else { return nil }
+        let names: [Digest: [String]] = retention?.names() ?? [:]
+        let offered: [Digest] = running.filter { names[$0]?.contains(reference.canonical) == true }
+        if offered.count == 1 { return offered[0] }
+        return try? await withTimeout(ImageResolver.resolveTimeout) { [registry = dependencies.registry] in
+            try await registry.resolve(reference).digest
         }
     }
 }

@@ -33,7 +33,7 @@ struct RetentionOffer: Codable, Equatable, Sendable {
     var traceChunks: Int = 0
     /// It changes while the sender downloads the image.
     var residentChunks: UInt64 = 0
-    /// The references by which nodes have used it. They are unverified, so they are shown but never resolved.
+    /// The references by which nodes have used it. They are unverified, so they serve only diagnostics.
     var names: [String]?
     /// Whether the sender shares it with every member. A holder checks that with the registry.
     var isPublic: Bool?

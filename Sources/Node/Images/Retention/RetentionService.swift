@@ -98,7 +98,7 @@ package final class RetentionService {
         return statuses[image] ?? RetentionProgress(reason: .copying)
     }
 
-    /// The references by which nodes have used this holder's images. They are only for display.
+    /// The references by which nodes have used this holder's images. They are only for diagnostics.
     package func names() -> [Digest: [String]] { holder?.images.offers.compactMapValues(\.names) ?? [:] }
 
     /// Nil without holders.
