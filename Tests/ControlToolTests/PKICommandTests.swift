@@ -53,6 +53,19 @@ import Testing
         #expect(try Data(contentsOf: URL(filePath: pki + "/node-1.key")) != before)
     }
 
+    @Test(arguments: ["", "/out"]) func theHolderRoleIsShownAndNeverDroppedSilently(folder: String) async throws {
+        #expect(try await ChunkctlRun.run("pki", "init", pki, "--trust-domain", "cluster.local").status == 0)
+        let issue: [String] = ["pki", "issue", pki, "a", "--force"] + (folder.isEmpty ? [] : ["--out", pki + folder])
+        let file: String = pki + folder + "/a.crt"
+        for _ in 0..<2 { #expect(try await ChunkctlRun.run(issue + ["--holder"]).status == 0) }
+        let refused = try await ChunkctlRun.run(issue)
+        #expect(refused.status == 1 && refused.errors.contains("--holder"))
+        #expect(try await ChunkctlRun.run("pki", "inspect", file).output.contains(" holder"))
+        try FileManager.default.removeItem(atPath: file)
+        #expect(try await ChunkctlRun.run(issue).status == 0)
+        #expect(try await !ChunkctlRun.run("pki", "inspect", file).output.contains(" holder"))
+    }
+
     @Test func aCertificateOfAnotherAuthorityHasAProblem() async throws {
         let other = directory.path + "/other"
         for path in [pki, other] {

@@ -76,6 +76,8 @@ class Node(Host):
         self.containerd.prefix, self.containerd.root = ["nsenter", f"--mount={process}/ns/mnt"], f"{process}/root"
         self.prefix, self.mounts_of = [*self.containerd.prefix], self.machine.pid
         self.address = self.settings["cluster"]["listen"]
+        # An earlier node of this name may have been a holder.
+        (pki() / f"{name}.crt").unlink(missing_ok=True)
         self.settings["cluster"] |= identity(name) | fleet.cluster_settings
         self.settings |= {
             "registries": {registry.host: {"plainHTTP": True} for registry in fleet.registries}, "gate": {"agentAwayDeadline": "10m"},

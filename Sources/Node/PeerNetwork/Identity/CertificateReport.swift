@@ -9,6 +9,8 @@ package struct CertificateReport: Sendable, Encodable {
     package let kind: String
     /// The node's or indexer's name; nil for an authority or a certificate that names none.
     package let name: String?
+    /// Whether a node is certified as a holder; nil for other kinds.
+    package let holder: Bool?
     package let trustDomain: String?
     /// The single URI name, as the certificate has it.
     package let uri: String?
@@ -74,6 +76,7 @@ package struct CertificateReport: Sendable, Encodable {
         var name = uri.flatMap { domain?.indexer(in: $0) }
         let isNode = !isAuthority && name == nil
         kind = isAuthority ? "authority" : isNode ? "node" : "indexer"
+        holder = isNode ? certificate.isHolder : nil
         if isNode, let uri {
             if let domain {
                 do throws(IdentityError) { name = try domain.name(in: uri) } catch { problems.append(error.message) }

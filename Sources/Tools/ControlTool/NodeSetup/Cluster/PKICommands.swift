@@ -127,6 +127,13 @@ struct PKIIssueCommand: AsyncParsableCommand {
             {
                 throw ToolError("conflict", "\(copy.path) is not the certificate of this CA; --force replaces it")
             }
+            let old: String = "\(out ?? directory)/\(node.text).crt"
+            // A damaged file has no role, and must be replaceable.
+            if force, !holder, (try? CertificateReport.read(old))?.first?.holder == true {
+                throw ToolError(
+                    "conflict", "\(old) certifies a holder, which would drop its private images without that role",
+                    hint: "add --holder, or delete the file first to end the role")
+            }
             let files =
                 isIndexer
                 ? try authority.issue(indexer: node, validity: .days(days), output: out, force: force)
@@ -191,6 +198,7 @@ private struct PKIResult: Sendable, Encodable {
         var pairs = [("certificate", certificate)]
         if let key { pairs.append(("key", key)) }
         if let name = report.name { pairs.append((report.kind, name)) }
+        if report.holder == true { pairs.append(("role", "holder")) }
         if let domain = report.trustDomain { pairs.append(("trust domain", domain)) }
         if report.name == nil, let uri = report.uri { pairs.append(("URI", uri)) }
         pairs += [
