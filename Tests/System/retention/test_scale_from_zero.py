@@ -1,5 +1,7 @@
 """The first node of the morning needs only the holders."""
 
+from pathlib import Path
+
 import pytest
 import rig
 from fleet.scene import MEBIBYTE, equal
@@ -17,6 +19,20 @@ def test_prepared_rollout(pools):
     pools.night(holders[0])
     assert f"{image.reference}  " in (text := holders[1].text("images", "--cluster", image.reference)), text
     pools.check_morning(image)
+
+
+def test_bootstrap_is_made_at_the_first_mount(pools):
+    (holder,), image = pools.add_holders(1), pools.app(mebibytes=1)
+    pools.retain(pools.add(), image.reference)
+    pools.fleet.restart(holder)
+    equal(holder.images()[image.manifest]["bootstrapBytes"], 1)
+    target = holder.directory / "image"
+    target.mkdir()
+    holder.containerd.pull(image)
+    with holder.containerd.container(image) as container:
+        holder.text("mount", image.reference, target)
+        for root in (Path(f"{holder.containerd.root}{target}"), container.root):
+            pools.check_files(root, image)
 
 
 def savings(nodes):

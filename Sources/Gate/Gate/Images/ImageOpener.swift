@@ -10,6 +10,9 @@ import Synchronization
 /// The gate makes the bootstrap of an OCI image itself, from the headers of the layers that its config names, so
 /// no other process can give a file another one's content.
 struct ImageOpener {
+    /// Stands for a bootstrap that is made at the first mount. Earlier releases take it for damage, and replace it too.
+    private static let deferredBootstrap: [UInt8] = [0]
+
     let store: Store
     let blobs: BlobTable
     let mounts: ImageMounts
@@ -35,6 +38,9 @@ struct ImageOpener {
 
     private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
         let image = try blobs.load(digest)
+        if mount, image.bootstrapSize == Self.deferredBootstrap.count {
+            throw StoreError(.notFound, "image \(digest) has no bootstrap yet", errno: ENOENT)
+        }
         if mount { try mounts.mount(image) }
         return image
     }
@@ -63,10 +69,10 @@ struct ImageOpener {
     // MARK: OCI images
 
     /// Opens an OCI image, and mounts it if `mount` is true. An image that is not here is made of its layers;
-    /// `.notFound` names one that is missing.
+    /// `.notFound` names one that is missing. A third file defers its bootstrap.
     func openOCIImage(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
-            guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count == 2 else {
+            guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count >= 2 else {
                 throw error
             }
             if error.code != .notFound { ToleratedErrors.note("damaged image is replaced", error) }
@@ -90,7 +96,8 @@ struct ImageOpener {
         }
         let parts = OCIImageRecord(
             manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
-        _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: bootstrap)
+        let stored: [UInt8] = files.count > 2 && !mount ? Self.deferredBootstrap : bootstrap
+        _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: stored)
         remover.newLayers.forget(where: Set(diffIDs).contains)
         return try openKnown(digest, mount: mount)
     }

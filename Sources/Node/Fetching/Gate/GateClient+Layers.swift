@@ -151,6 +151,18 @@ extension GateClient {
         try await open(.openOCIImage(manifest: manifest, mount: mount), documents)
     }
 
+    /// The same without storing its bootstrap, which only a mount of the whole image needs.
+    package func openWithoutBootstrap(_ manifest: Digest, documents: [File]) async throws -> Opened {
+        let marker: File = try File.sealed(name: "deferred", [UInt8]())
+        do throws(AgentError) {
+            return try await openOCIImage(manifest, mount: false, documents: documents + [marker])
+        } catch {
+            // That is also an earlier chunkgate's answer to the marker.
+            guard error.errno == ENOENT else { throw error }
+        }
+        return try await openOCIImage(manifest, mount: false, documents: documents)
+    }
+
     /// The names that the gate has for the blobs of a built image, or that it will give them when `wished` are asked for.
     /// Nil when it names blobs by their digests only.
     package func names(of manifest: Digest, wished: [Digest]) async -> [Digest]? {

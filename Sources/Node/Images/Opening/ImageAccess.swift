@@ -25,6 +25,9 @@ struct AuthorizedImage: Sendable {
         -> GateClient.Opened
     {
         if case .oci = manifest.content {
+            if manifest.request.isRetention, !manifest.isModel {
+                return try await gate.openWithoutBootstrap(manifest.digest, documents: documents)
+            }
             guard manifest.request.inheritedLayers != nil else {
                 return try await gate.openOCIImage(manifest.digest, mount: mount, documents: documents)
             }

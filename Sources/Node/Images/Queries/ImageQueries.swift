@@ -92,12 +92,16 @@ package struct ImageQueries {
 
     /// The path of a file that has data in a chunk; nil when none has, or when that cannot be found out.
     package func file(in chunk: Int, of key: BlobKey) async -> String? {
-        guard let image: Digest = table.states.images(with: key).first, let state = table.states[image],
-            let device = state.info.isPartial ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),
+        guard let image: Digest = table.states.images(with: key).first, let state = table.states[image] else {
+            return nil
+        }
+        // A retained image has only a placeholder.
+        let usesLayer: Bool = state.info.bootstrapSize < Limits.blockSize
+        guard let device = usesLayer ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),
             let index = try? await chunkIndex(of: key), chunk < index.count,
-            let bootstrap = try? await dependencies.gate.bootstrapFile(state.info.isPartial ? key.blob : image)
+            let bootstrap = try? await dependencies.gate.bootstrapFile(usesLayer ? key.blob : image)
         else { return nil }
-        let hidden: Int = state.info.isPartial ? LayerTree.directoryName.utf8.count + 1 : 0
+        let hidden: Int = usesLayer ? LayerTree.directoryName.utf8.count + 1 : 0
         let wanted = index[chunk].range
         return await dependencies.disk.run {
             guard let bytes = try? bootstrap.contents(limit: Limits.maxBootstrapSize) else { return nil }
