@@ -185,7 +185,8 @@ package final class RetentionService {
         // Even if all nodes pull at once, a holder gets about 100 requests per second.
         let least: Duration = max(Self.tick / 2, holder == nil ? .milliseconds(10) * cluster.memberCount : .zero)
         let idle: Duration = max(least, holder == nil ? Self.idleInterval.other : Self.idleInterval.holder)
-        let isBusy: Bool = waiters > 0 || holder?.awaitsTurn == true || statuses.values.contains { $0.reason == .copying }
+        let isBusy: Bool =
+            waiters > 0 || holder?.awaitsTurn == true || statuses.values.contains { $0.reason == .copying }
         let interval: Duration =
             isBusy ? least : statuses.values.contains { $0.reason == .noIndex } ? max(least, .seconds(5)) : idle
         // A concurrent update may have added contacts that must not see these offers.
