@@ -2,6 +2,7 @@ import ChunkCore
 import Concurrency
 import LinuxSystem
 import OCISpec
+import RegistryClient
 
 /// Kubernetes names an image by the digest of its index or its config. containerd tells a snapshotter neither.
 extension ImageService {
