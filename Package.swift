@@ -421,9 +421,9 @@ let package = Package(
         tests(
             "KernelTests",
             [
-                "CLinux", "ChunkCore", "ContainerTestSupport", "Containerd", "Gate", "ImageFormat", "Integrity",
-                "LinuxSystem", "PKI", "PeerNetwork", "ReadInterception", "Snapshotter", "TestSupport", "Zstandard",
-                protobuf,
+                "CLinux", "ChunkCore", "ContainerTestSupport", "Containerd", "FetchScheduling", "Fetching", "Gate",
+                "ImageFormat", "Integrity", "LinuxSystem", "PKI", "PeerNetwork", "ReadInterception", "Snapshotter",
+                "TestSupport", "Zstandard", protobuf,
             ]),
         tests(
             "LazyIndexTests",

@@ -61,7 +61,7 @@ extension FetchEngine.Settings {
         slots = SlotPool.Limits(memory: Int(clamping: settings.fetch.memoryBytes), processors: Processors.usable)
         hydrationRate = settings.hydrate.rateBytesPerSecond
         usesIdleDisk = settings.hydrate.isRateAutomatic
-        stateDirectory = settings.stateDirectory
+        stateDirectory = settings.stateDirectory + "/agent"
         guard settings.readAheadWindowMaxBytes > 0 else { return }
         var ahead: ReadAheadDetector.Limits = ReadAheadDetector.Limits()
         ahead.isAdaptive = settings.isReadAheadAdaptive

@@ -25,18 +25,15 @@ struct BulkJobs {
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
     private var hydrationRate: UInt64?
     private var disk = HydrationDiskShare()
-    /// The counters of the disk with the images, in sysfs.
-    private let diskCounters: String?
+    private let diskCounters: DiskCounters?
     /// False if `hydrate.rate` is set, and the disk then always counts as busy.
     var usesIdleDisk: Bool = false
-    private var watchedCounters: String? { usesIdleDisk ? diskCounters : nil }
+    private var watchedCounters: DiskCounters? { usesIdleDisk ? diskCounters : nil }
     private var lastHydrated: ChunkKey?
     private let metrics: AgentMetrics
 
     init(hydrationRate: UInt64?, stateDirectory: String? = nil, metrics: AgentMetrics) {
-        diskCounters = stateDirectory.flatMap { try? FileIdentity(path: $0).device }.map {
-            "/sys/dev/block/\($0 >> 8 & 0xFFF):\($0 & 0xFF | $0 >> 12 & 0xF_FF00)/stat"
-        }
+        diskCounters = stateDirectory.flatMap { try? DiskCounters(below: $0) }
         pacer = HydrationPacer(bytesPerSecond: hydrationRate, largestChunk: Limits.maxChunkSize)
         self.hydrationRate = hydrationRate
         self.metrics = metrics
@@ -49,19 +46,13 @@ struct BulkJobs {
 
     /// A hydrated chunk, if it is time to measure the disk by syncing it. Call `endSync` afterwards.
     mutating func beginSync(now: Duration) -> ChunkKey? {
-        disk.beginSync(now: now) { [watchedCounters] in Self.activity(at: watchedCounters) } ? lastHydrated : nil
-    }
-
-    /// Nil for a file system without a block device of its own, such as btrfs.
-    private static func activity(at path: String?) -> DiskActivity? {
-        guard let path, let bytes = try? File(path: path, flags: O_RDONLY).readToEnd(limit: 4096) else { return nil }
-        return DiskActivity(stat: String(decoding: bytes, as: UTF8.self))
+        disk.beginSync(now: now) { [watchedCounters] in watchedCounters?.read() } ? lastHydrated : nil
     }
 
     /// - Parameter now: nil if the gate has not answered.
     mutating func endSync(now: Duration?) {
         guard let now else { return disk.cancelSync() }
-        disk.endSync(now: now) { [watchedCounters] in Self.activity(at: watchedCounters) }
+        disk.endSync(now: now) { [watchedCounters] in watchedCounters?.read() }
         setHydrationRate(hydrationRate)
     }
 
