@@ -48,6 +48,18 @@ struct LayerFramingTests {
         }
     }
 
+    @Test(arguments: ["gzip", "zstd"])
+    func aLongRunOfZerosComesInPiecesThatTheGateAccepts(compressor: String) throws {
+        let decoder = try LayerDecoder(.none)
+        decoder.add(try stored("head -c 40M /dev/zero | \(compressor)"))
+        var sizes: [Int] = [0]
+        while try decoder.next(4 << 20, { sizes[sizes.count - 1] += $0.count }) { sizes.append(0) }
+        let total: Int = sizes.reduce(0, +)
+        let largest: Int = sizes.max() ?? 0
+        #expect(total == 40 << 20)
+        #expect(largest <= 16 << 20)
+    }
+
     @Test func aLargerWindowIsRefusedWithTheRemedy() throws {
         let bytes: [UInt8] = try stored("cat | zstd --long=30")
         let error = #expect(throws: ZstandardError.self) { try decoded(bytes, as: .zstd, piece: bytes.count) }

@@ -13,6 +13,8 @@ package final class LayerDecoder: @unchecked Sendable {
     private static let limit: UInt64 = 1 << 40
     /// Compressed bytes that are decompressed at once. gzip makes at most 1,032 bytes of one.
     private static let step = 8 << 10
+    /// The same for zstd, which makes up to 128 KiB of four bytes.
+    private static let zstdStep: Int = 256
 
     /// The compression that the media type names, until the layer's first bytes have come.
     private var declared: MediaTypes.LayerCompression?
@@ -107,12 +109,13 @@ package final class LayerDecoder: @unchecked Sendable {
             notes = nil
         }
         let begin = archive
+        let step: Int = zstd == nil ? Self.step : Self.zstdStep
         while taken < input.count, archive - begin < size {
-            let end = min(input.count, taken + Self.step)
+            let end = min(input.count, taken + step)
             try input.withUnsafeBytes { raw in
                 try feed(UnsafeRawBufferPointer(rebasing: raw[taken..<end])) { piece in
                     archive += UInt64(piece.count)
-                    try take(piece)
+                    if !piece.isEmpty { try take(piece) }
                 }
             }
             if notes != nil { try noteCheckpoints(input[taken..<end]) }
