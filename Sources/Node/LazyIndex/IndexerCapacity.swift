@@ -28,7 +28,8 @@ package struct IndexerCapacity: Sendable {
 
     func admits(_ layer: IndexProtocol.Layer, besides running: [IndexProtocol.Layer]) -> Bool {
         let alike = running.filter { ($0.size <= Self.smallLayer) == (layer.size <= Self.smallLayer) }
-        return alike.count < slots && alike.reduce(0) { $0 + Self.memory(for: $1) } <= budget
+        let rings: UInt64 = UInt64(alike.filter { $0.size > backlog }.count) * min(backlog, LayerIntake.ringSize)
+        return alike.count < slots && alike.reduce(rings) { $0 + Self.memory(for: $1) } <= budget
     }
 
     /// An estimate: 24 MiB of buffers, and either zstd's window, which `--long` raises to 128 MiB, or the three copies

@@ -5,11 +5,13 @@ import Integrity
 import LinuxSystem
 import OCISpec
 
-/// Indexes a layer while it is uploaded. Pieces wait in a file that is used as a ring, so a layer of any size needs
-/// only so much disk space. Every call blocks.
+/// Indexes a layer while it is uploaded. A layer that fits the backlog waits on disk, so that its node can go on to the
+/// next. A larger one holds its node back anyway, and passes through a ring in memory. Every call blocks.
 ///
 /// Unchecked: `store` uses only the file, and the other calls are made one after the other.
 final class LayerIntake: @unchecked Sendable {
+    static let ringSize: UInt64 = 16 << 20
+
     /// Bytes of the file.
     let capacity: UInt64
     private let layer: IndexProtocol.Layer
@@ -27,11 +29,17 @@ final class LayerIntake: @unchecked Sendable {
         in directory: String
     ) throws {
         hasher = SideHasher(on: work)
-        (self.layer, capacity) = (layer, min(layer.size, backlog))
-        let path = directory + "/upload"
-        file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
-        // The file is gone when it is closed, however this ends.
-        unlink(path)
+        self.layer = layer
+        if layer.size > backlog {
+            capacity = min(backlog, Self.ringSize)
+            file = try File.memory(name: "upload")
+        } else {
+            capacity = layer.size
+            let path: String = directory + "/upload"
+            file = try File(path: path, flags: O_RDWR | O_CREAT | O_TRUNC | O_NOFOLLOW)
+            // The file is gone when it is closed, however this ends.
+            unlink(path)
+        }
         let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
             compression: layer.compression, diffID: layer.diffID)
