@@ -19,9 +19,7 @@ LIBRARIES = 2
 DAY = 86_400
 
 
-def prepare(cache: Path, with_model: bool) -> None:
-    if with_model:
-        model(cache)
+def prepare(cache: Path) -> None:
     for name in rows.IMAGES:
         images.layout(name, cache)
     rebuilt(images.layout("python", cache))
