@@ -103,9 +103,10 @@ class CloudCase:
         ]
 
 
+PYTHON = CloudCase("Python", "python")
 TORCH = CloudCase("PyTorch", "torch")
 TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
-CLOUD_CASES = [CloudCase("Python", "python"), TORCH, TORCH_ON_CLOUD_DISK]
+CLOUD_CASES = [PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
 CLOUD_ENGINES = ["fanotify", "loop"]
 
 

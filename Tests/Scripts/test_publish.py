@@ -67,6 +67,9 @@ class Publish(unittest.TestCase):
         text, _ = self.publish()
         for title in ("PyTorch: first node", "First node"):
             self.assertIn(f"| {title} | `loop` | 30.00 s (20.00–40.00) | 60.00 s | 0.50 | 100.00 s | 2 |", text)
+        section["samples"] = {"first": samples, "second": samples[:1]}
+        (self.results / "cloud-torch-fanotify.json").write_text(json.dumps(section))
+        self.assertIn("first and second node | 30.00 and 20.00 s | 60.00 s with the fastest containerd |", self.publish()[0])
 
     def test_the_offload_result_names_its_builds_and_what_is_computed(self) -> None:
         def save(name: str, **run: float) -> None:
