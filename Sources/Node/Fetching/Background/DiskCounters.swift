@@ -1,3 +1,4 @@
+import CLinux
 import ChunkCore
 import FetchScheduling
 import Glibc
