@@ -5,21 +5,26 @@ extension InflatePoint {
     private static let step = 1 << 10
     /// The most output of one code.
     private static let maxCode: UInt64 = 258
+    /// Two windows that say where each of their bytes is. The blocks behind a point copy these bytes like any others.
+    private static let lowPlaces: [UInt8] = (0..<maxWindow).map { UInt8(truncatingIfNeeded: $0) }
+    private static let highPlaces: [UInt8] = (0..<maxWindow).map { UInt8(truncatingIfNeeded: $0 >> 8) }
 
     /// The point with zeros in place of those bytes of its window that no block refers to, so that it compresses well.
     /// `input` are the stream's bytes from `firstByte` on: `following` of them, or all that there are.
     package func thinned(_ input: [UInt8]) -> InflatePoint {
         guard !window.isEmpty else { return self }
-        // Two windows say where each of their bytes is. The blocks behind the point copy these bytes like any others.
-        guard let low = output(of: input, window: window.indices.map { UInt8(truncatingIfNeeded: $0) }),
-            let high = output(of: input, window: window.indices.map { UInt8(truncatingIfNeeded: $0 >> 8) })
+        guard let low = output(of: input, window: Array(Self.lowPlaces.prefix(window.count))),
+            let high = output(of: input, window: Array(Self.highPlaces.prefix(window.count)))
         else { return self }
-        var thin = self
-        thin.window = [UInt8](repeating: 0, count: window.count)
-        for (low, high) in zip(low, high) {
-            // A byte that is no copy seems to name a place too, which only keeps a byte more.
-            let place = Int(high) << 8 | Int(low)
-            if place < window.count { thin.window[place] = window[place] }
+        // A byte that is no copy seems to name a place too, which only keeps a byte more. The mask has room for any,
+        // since a branch here could not be predicted.
+        var mask = [UInt8](repeating: 0, count: 1 << 16)
+        mask.withUnsafeMutableBufferPointer { mask in
+            for at in 0..<min(low.count, high.count) { mask[Int(high[at]) << 8 | Int(low[at])] = 0xFF }
+        }
+        var thin: InflatePoint = self
+        thin.window.withUnsafeMutableBufferPointer { window in
+            for at in 0..<min(window.count, mask.count) { window[at] &= mask[at] }
         }
         return thin
     }
@@ -47,6 +52,7 @@ extension InflatePoint {
         var point = self
         point.window = window
         var output: [UInt8] = []
+        output.reserveCapacity(2 * Self.maxWindow)
         do {
             var reader = try GzipReader(from: point, limit: .max)
             var done = 0

@@ -307,8 +307,9 @@ package struct LayerPuller: Sendable {
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> GzipCheckpoints.Notes? {
         let size = layer.descriptor.size
-        let decoder = try LayerDecoder(
-            layer.compression, notingCheckpoints: .every(GzipCheckpoints.wideSpacing, size: size))
+        // A checkpoint for each MiB takes a fifth of the inflating thread, and only repairs use them.
+        let spacing: UInt64 = GzipCheckpoints.wideSpacing * (size < 64 << 20 ? 1 : 4)
+        let decoder = try LayerDecoder(layer.compression, notingCheckpoints: .every(spacing, size: size))
         let table: PieceTable = download.table
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.diffID, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)
