@@ -54,6 +54,8 @@ package final class IndexOffers: Sendable {
     private static let maxOffers: Int = 256
     /// Least size of a layer that is uploaded during its pull. A smaller one is indexed in about a second.
     private static let minEarlySize: UInt64 = 32 << 20
+    /// Time after a pull that needed all cores in which they are left to the container's start.
+    private static let startTime: Duration = .seconds(2)
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
@@ -95,6 +97,7 @@ package final class IndexOffers: Sendable {
             guard let key = await copies.keys.held(layer.pair).first, !isStopped.withLock({ $0 }) else { continue }
             let source: PieceSource = puller.source(manifest.request.reference, for: manifest, peers: nil)
             layerOffers.begin(key.name) { [image = manifest.digest] in
+                try? await self.earlyOffers.running[image]?.wait()
                 try? await self.offers.running[image]?.wait()
                 try await self.layerSemaphore.run("") { await self.run(layer, key, source, copies) }
             }
@@ -145,6 +148,7 @@ package final class IndexOffers: Sendable {
                 if !isComplete { _ = try await offer(canUpload: false) }
             }
         }
+        if !deferred.isEmpty { try await Task.sleep(for: Self.startTime) }
     }
 
     private func run(_ manifest: ResolvedManifest) async {
