@@ -114,12 +114,13 @@ class Testbed:
             kinds[kind] = kinds.get(kind, 0) + source["bytes"]
         return kinds
 
-    def wait_until_complete(self, node: int, seconds: float = 300) -> None:
+    def wait_until_complete(self, node: int, seconds: float = 300, is_verified: bool = True) -> None:
+        """Without `is_verified`, until it has every chunk. The gate then still has to check the digests of whole layers."""
         def is_complete() -> bool:
             # Each question takes CPU time from the nodes.
             time.sleep(0.3)
             blobs = [blob for image in self.control(node, "images")["images"] for blob in image["blobs"]]
-            return bool(blobs) and all(blob["graduated"] for blob in blobs)
+            return bool(blobs) and all(blob["graduated"] if is_verified else blob["residentChunks"] == blob["chunks"] for blob in blobs)
         rig.until(seconds, f"node {node} has the whole image", is_complete)
 
     def drop_page_cache(self, node: int) -> None:

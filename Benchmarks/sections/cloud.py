@@ -116,9 +116,11 @@ def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> di
     testbed.drop_page_cache(FIRST)
     with disk_limits(testbed, case), cold_start(runtimes[SECOND], image, case) as (second, began):
         require_engine(testbed, SECOND, image, engine)
+        testbed.wait_until_complete(SECOND, TIMEOUT, is_verified=False)
+        resident = {"seconds": round(time.time() - began, 3)}
         testbed.wait_until_complete(SECOND, TIMEOUT)
         complete = {"seconds": round(time.time() - began, 3), "sources": testbed.bytes_by_source(SECOND)}
-    return {"first": first, "index": index, "second": second, "complete": complete,
+    return {"first": first, "index": index, "second": second, "resident": resident, "complete": complete,
             "costs": registry_traffic(testbed, image) | peak_memory(testbed, indexer)}
 
 
