@@ -15,7 +15,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
     private enum State {
         case handshaking
         case idle
-        case receiving(HTTPRequestHead, body: [UInt8], limit: Int)
+        case receiving(HTTPRequestHead, limit: Int)
         /// The request handler prepares the answer.
         case answering(Task<Void, Never>, isLast: Bool)
         case sending(Sending)
@@ -46,6 +46,8 @@ final class PeerConnectionHandler: ChannelInboundHandler {
     var meter: RequestMeter?
 
     private var state = State.handshaking
+    /// The request's body so far. As a part of `state`, it would be copied whenever it grows.
+    private var received: [UInt8] = []
     private var context: ChannelHandlerContext?
     private var deadline: Scheduled<Void>?
     private var number: UInt64 = 0
@@ -139,16 +141,13 @@ final class PeerConnectionHandler: ChannelInboundHandler {
     func channelRead(context: ChannelHandlerContext, data: NIOAny) {
         switch (unwrapInboundIn(data), state) {
         case (.head(let head), .idle): begin(head)
-        case (.body(let part), .receiving(let head, var body, let limit)):
-            // The state releases the array first, so that appending does not copy it.
-            state = .closing
-            guard body.count + part.readableBytes <= limit else {
-                state = .receiving(head, body: [], limit: limit)
+        case (.body(let part), .receiving(_, let limit)):
+            guard received.count + part.readableBytes <= limit else {
+                received = []
                 return refuse(IdentityError(.bodyTooLarge, "request body over \(limit) bytes"))
             }
-            body.append(contentsOf: part.readableBytesView)
-            state = .receiving(head, body: body, limit: limit)
-        case (.end, .receiving(let head, let body, _)): answer(head, body)
+            received.append(contentsOf: part.readableBytesView)
+        case (.end, .receiving(let head, _)): answer(head, exchange(&received, with: []))
         case (.head, .answering), (.head, .sending), (.head, .ending):
             refuse(IdentityError(.pipelined, "a request before the response to the previous one"))
         default: break
@@ -159,7 +158,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         let limit = handler.bodyLimit(method: head.method.rawValue, target: head.uri)
         // The doubled body limit leaves room for the framing of a chunked body.
         meter?.limit = limits.headBytes + limit * 2
-        state = .receiving(head, body: [], limit: limit)
+        state = .receiving(head, limit: limit)
     }
 
     private func answer(_ head: HTTPRequestHead, _ body: [UInt8]) {
