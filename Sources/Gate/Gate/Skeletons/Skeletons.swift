@@ -34,8 +34,6 @@ final class Skeletons: Sendable {
     private static let maxUrgentInodes: UInt64 = 50_000
     /// Limit of a bootstrap that is held in memory beside others: 16 threads × 16 MiB, and one of up to 1 GiB.
     private static let maxSharedBytes: UInt64 = 16 << 20
-    /// Time before a sync. Linux has written most of a skeleton by then, and the container has started.
-    private static let syncMilliseconds: Int = 60_000
 
     private let store: Store
     private let files: SkeletonFiles
@@ -233,9 +231,11 @@ final class Skeletons: Sendable {
     /// Does what no request triggers. Like `note` and `release`, it needs `ImageAdmin.turn`.
     func maintain() {
         for (name, image) in state.withLock({ $0.released }) { removeIfUnused(name, of: image) }
-        let settled: Monotonic = .now.subtracting(milliseconds: Self.syncMilliseconds)
+        guard let oldest: Monotonic = state.withLock({ $0.unsynced.values.min() }) else { return }
+        let age: Int = Monotonic.now.milliseconds(since: oldest)
+        guard SkeletonSync.isDue(after: age, unwritten: SkeletonSync.unwrittenBytes()) else { return }
         let due: [SkeletonName: Monotonic] = state.withLock { state in
-            guard !state.isSyncing, state.unsynced.values.contains(where: { $0 < settled }) else { return [:] }
+            guard !state.isSyncing, !state.unsynced.isEmpty else { return [:] }
             state.isSyncing = true
             return state.unsynced
         }
