@@ -307,7 +307,8 @@ package struct LayerPuller: Sendable {
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> GzipCheckpoints.Notes? {
         let size = layer.descriptor.size
-        // A checkpoint for each MiB takes a fifth of the inflating thread, and only repairs use them.
+        // A checkpoint for each MiB takes a fifth of the inflating thread. Only repairs use them, and peers
+        // that fall back to the registry.
         let spacing: UInt64 = GzipCheckpoints.wideSpacing * (size < 64 << 20 ? 1 : 4)
         let decoder = try LayerDecoder(layer.compression, notingCheckpoints: .every(spacing, size: size))
         let table: PieceTable = download.table
