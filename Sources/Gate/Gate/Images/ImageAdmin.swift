@@ -62,6 +62,7 @@ final class ImageAdmin: Sendable {
                 outbox.send(.image(reports.state(of: digest)), number: number)
             case .keepImages:
                 store.kept.replace(with: try StoreFiles.digests(in: files.first))
+                store.withheld.replace(with: files.count > 1 ? try StoreFiles.digests(in: files[1]) : [])
                 outbox.send(.done(), number: number)
             case .closeImage(let digest):
                 try mounts.unmount(digest)

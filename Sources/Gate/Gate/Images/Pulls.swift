@@ -136,7 +136,7 @@ struct Pulls {
         guard (try? store.records.path(of: image)) != nil else { return }
         let wasMounted: Bool = tolerating("cannot read the mount table") { try opener.mounts.isMounted(image) } == true
         guard tolerating("cannot unmount an image", expecting: [EBUSY], { try opener.mounts.unmount(image) }) != nil,
-            store.kept.mayRemove(image)
+            store.kept.contains(image) == false
         else { return }
         if wasMounted { opener.mounts.awaitEnd(of: image) }
         let freed: UInt64? = tolerating("cannot remove an image", expecting: [EBUSY]) { try remover.remove(image) }

@@ -63,7 +63,9 @@ final class PullCoordinator: Sendable {
         case .closeImage(let digest):
             try requireNative(digest)
             try close(digest)
-        case .findLayer(let manifest, let chain): try layers.find(chain, of: manifest)
+        case .findLayer(let manifest, let chain):
+            try refuseWithheld(manifest)
+            try layers.find(chain, of: manifest)
         case .endPull(let manifest): images.pulls.abandon(manifest)
         case .addLayer(let layer): try layers.add(layer)
         case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids)))
@@ -74,6 +76,12 @@ final class PullCoordinator: Sendable {
         default: break
         }
         return .done()
+    }
+
+    /// chunksnap then asks chunkd, as for an image that is not here.
+    private func refuseWithheld(_ digest: Digest) throws(StoreError) {
+        guard images.store.withheld.contains(digest) == true else { return }
+        throw StoreError(.notFound, "image \(digest) is only retained", errno: ENOENT)
     }
 
     private func requireNative(_ digest: Digest) throws(StoreError) {
@@ -88,6 +96,7 @@ final class PullCoordinator: Sendable {
         var info = try images.reports.info(image)
         guard mount else { return info }
         if !info.mounted {
+            try refuseWithheld(digest)
             try images.mounts.mount(image)
             info = try images.reports.info(image)
             outbox.send(.image(info))

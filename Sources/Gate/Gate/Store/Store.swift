@@ -14,7 +14,10 @@ struct Store {
     let layers: LayerStore
     let images: ImageStore
     let pulls: PullStore
-    let kept: KeptImages
+    /// The images that stay when containerd removes them. Without a list, chunkd decides on each.
+    let kept: ImageList
+    /// The images that containerd gets only after chunkd has checked the pull.
+    let withheld: ImageList
 
     init(
         root: String, kept: [String: File], authorities: String = "", needsMarks: Bool = true,
@@ -30,7 +33,8 @@ struct Store {
         layers = LayerStore(directory: directory, trust: trust, blobs: blobs)
         images = ImageStore(records: records, index: index, blobs: blobs)
         pulls = PullStore(directory)
-        self.kept = KeptImages(directory)
+        self.kept = ImageList(directory, name: "kept")
+        self.withheld = ImageList(directory, name: "withheld")
     }
 
     /// The number of images that chunkd knows, or more.

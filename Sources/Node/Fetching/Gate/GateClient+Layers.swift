@@ -125,8 +125,9 @@ extension GateClient {
     }
 
     /// Names the images that stay when containerd removes them.
-    package func keepImages(_ images: Set<Digest>) async throws {
-        try await call(.keepImages, descriptors: [try Self.list(images)])
+    /// - Parameter withheld: those that chunksnap must request from this agent.
+    package func keepImages(_ images: Set<Digest>, withheld: Set<Digest>) async throws {
+        try await call(.keepImages, descriptors: [try Self.list(images), try Self.list(withheld)])
     }
 
     /// Provides these layers of an OCI image for containers. The gate must have them.

@@ -228,7 +228,7 @@ package struct Evictor {
             return nil
         }
         if table.withShare.contains(digest) {
-            if !table.isMounted(digest) { table.retained.insert(digest) }
+            if !table.isMounted(digest), table.retained.insert(digest).inserted { await kept.tell() }
             return nil
         }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError

@@ -87,6 +87,11 @@ package final class PullCoordinator {
             var facts: PullPlan.Facts = known
             facts.missingLayers = indexed.missingLayers.count
             facts.obstacle = facts.obstacle ?? indexed.deviceLimitObstacle
+            if opener.table.states[manifest.digest] != nil,
+                opener.table.hides(manifest.digest, from: manifest.request.reference.name)
+            {
+                facts.obstacle = "this node retains it as a private image of another repository"
+            }
             let plan: PullPlan = PullPlan(facts)
             guard plan.method != .containerd else { throw LeftToContainerd(plan) }
             // The pull may have ended between two requests.

@@ -172,6 +172,7 @@ package struct ImageOpener {
     ) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
+        let wasRetained: Bool = table.retained.contains(manifest.digest)
         if manifest.request.isRetention {
             if known == nil { table.retained.insert(manifest.digest) }
         } else if mount || name != nil || manifest.request.priority == .prefetch {
@@ -181,6 +182,7 @@ package struct ImageOpener {
         let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
         do {
             await peers.join(manifest, isMounting: true)
+            if table.retained.contains(manifest.digest) != wasRetained { await evictor.kept.tell() }
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
             var tries = 0
             while true {

@@ -67,8 +67,7 @@ final class LayerAccess {
         if puller.layers.isObtained(pair, for: request.reference.name) { return true }
         await table.readListings(dependencies)
         let hidden: Set<Digest> = table.retained.filter {
-            !request.isRetention && table.states[$0]?.isPublic != true
-                && table.states[$0]?.repository?.name != request.reference.name
+            !request.isRetention && table.hides($0, from: request.reference.name)
         }
         return table.states.lists(.access(pair), besides: hidden)
             || chain.map { table.states.lists(.chain($0), besides: hidden) } == true

@@ -154,11 +154,9 @@ final class Holder {
         await images.update(hasRoom: room > 0 && !isDraining)
         // On a full disk, the kubelet evicts pods unless a removal frees its space at once.
         let kept: Set<Digest> = room > 0 ? Set(images.offers.keys) : []
-        if exchange(&table.withShare, with: kept) != kept {
-            // The ledger must know whatever the gate keeps while this process is away.
-            await images.save()
-            await opener.evictor.kept.tell()
-        }
+        // The ledger must know whatever the gate keeps while this process is away.
+        if exchange(&table.withShare, with: kept) != kept { await images.save() }
+        await opener.evictor.kept.tell()
         let hasCopied: Bool = await copy(
             actions.downloads, within: min(room, budget - min(budget, shareBytes)), &planner)
         settle(actions, plannedAt: start)

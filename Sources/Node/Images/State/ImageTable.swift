@@ -45,6 +45,11 @@ package final class ImageTable {
     /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
     var inContainerd: Set<Digest> = []
 
+    /// Whether it is a private image that the node only retains, and for another repository.
+    func hides(_ digest: Digest, from repository: String) -> Bool {
+        retained.contains(digest) && states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
+    }
+
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
 
     /// Those of these blobs that no image has, except maybe the one with this digest.

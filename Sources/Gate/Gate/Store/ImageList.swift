@@ -3,28 +3,28 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// The images that chunkd keeps when containerd removes them, such as pinned ones. The list is on the disk, since
-/// chunkd may be away then. Thread-safe.
-final class KeptImages: Sendable {
+/// A list of images from chunkd. It is on the disk, since it also applies while chunkd is away. Thread-safe.
+final class ImageList: Sendable {
     private let path: String
-    /// Nil unless chunkd has sent a list. It then decides on each image itself.
+    /// Nil unless chunkd has sent a list.
     private let images: Mutex<Set<Digest>?>
 
-    init(_ directory: StoreDirectory) {
-        path = directory.root + "/kept"
-        let stored: Set<Digest>? = tolerating("cannot read the list of kept images", mayBeMissing: true) { [path] in
+    init(_ directory: StoreDirectory, name: String) {
+        path = directory.root + "/" + name
+        let stored: Set<Digest>? = tolerating("cannot read a list of images", mayBeMissing: true) { [path] in
             try StoreFiles.digests(in: File(path: path, flags: O_RDONLY | O_NOFOLLOW))
         }
         images = Mutex(stored)
     }
 
-    func mayRemove(_ image: Digest) -> Bool { images.withLock { $0?.contains(image) == false } }
+    /// Nil without a list.
+    func contains(_ image: Digest) -> Bool? { images.withLock { $0?.contains(image) } }
 
     func replace(with new: Set<Digest>) {
         guard images.withLock({ exchange(&$0, with: new) }) != new else { return }
         // An outdated list would let the next process remove a pinned image.
         do throws(SystemError) { try Directory.replaceFile(path, new.flatMap { Array("\($0.hex)\n".utf8) }) } catch {
-            ToleratedErrors.note("cannot save the list of kept images", error)
+            ToleratedErrors.note("cannot save a list of images", error)
             unlink(path)
         }
     }
