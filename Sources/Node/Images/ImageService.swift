@@ -143,12 +143,12 @@ package final class ImageService: Sendable {
         let models: ModelPuller = ModelPuller(
             dependencies: dependencies, table: table, recorder: recorder, images: images, files: files)
         let kinds = ImageKinds(dependencies: dependencies, puller: images, models: models, access: images.access)
+        challenge = OriginChallenge(kinds, layers, work: puller.work)
         opener = ImageOpener(
             dependencies: dependencies, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
-            replayer: replayer, pulls: pulls)
+            replayer: replayer, pulls: pulls, challenge: challenge)
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
-        challenge = OriginChallenge(opener.kinds, layers, work: puller.work)
         containers = PullCoordinator(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
         stranded = StrandedImages(dependencies, table, space)

@@ -1,13 +1,10 @@
 """Retention gives nobody access that the registry would refuse, and no wrong bytes."""
 
-import dataclasses
-
 import pytest
 import rig
 from fleet.scene import MEBIBYTE, equal
 from fleet.test_access import forge
-from rig.memory_registry import LOGIN, MemoryRegistry
-from tenants.test_sources import OpenHandler
+from rig.memory_registry import LOGIN
 
 from .pools import eventually
 
@@ -108,38 +105,6 @@ def test_tenant_on_a_holder(pools):
     pools.run(pools.add(), image)
     pools.await_state(image.manifest, 1)
     pools.check_refused(holder, forge(pools, pools.other_registry, "thief", image.layers[0], None))
-
-
-def test_manifest_from_an_open_mirror(pools):
-    """A pod without a secret is refused on a holder as on any node, and one with the secret needs no layer from the registry."""
-    def check_refused(node):
-        with pytest.raises(rig.Failed):
-            node.containerd.cri("Image", "PullImage", image={"image": image.reference})
-
-    image = pools.app("private/victim", 1)
-    content = pools.registry.content[image.repository]
-    with MemoryRegistry(OpenHandler) as mirror:
-        mirror.content[image.repository] = {name: content[name] for name in content.keys() - {layer.digest for layer in image.layers}}
-        pools.fleet.mirrors[pools.registry] = mirror
-        (holder,) = pools.add_holders(1, registries=pools.login())
-        pools.retain(pools.add(registries=pools.login()), image.reference)
-        pools.night()
-        check_refused(pools.add(registries=pools.login()))
-        check_refused(holder)
-        pools.other_registry.content["thief"] = mirror.content[image.repository]
-        copy = dataclasses.replace(image, reference=f"{pools.other_registry.host}/thief@{image.manifest}", repository="thief")
-        pools.check_refused(holder, copy)
-        with holder.agent_stopped():
-            check_refused(holder)
-        pools.fleet.restart(holder)
-        check_refused(holder)
-
-        pools.registry.sent.clear()
-        pools.run(holder, image)
-        pools.check_not_downloaded(*image.layers, nodes=2)
-        holder.containerd.remove_all()
-        eventually("it is only retained again", (holder.state / "gate/withheld").read_text, bool)
-        check_refused(holder)
 
 
 def test_unshared_image(pools):

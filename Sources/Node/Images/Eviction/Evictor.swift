@@ -145,6 +145,7 @@ package struct Evictor {
         let alone: [BlobKey] = withdraw(keys, of: digest)
         dependencies.cluster?.images.part(digest, alone: alone)
         table.states[digest] = nil
+        table.retained.remove(digest)
         await recorder.attempt { try await $0.remove(digest) }
         await removeFiles(of: digest, keys)
     }

@@ -27,6 +27,7 @@ package struct ImageOpener {
     let hydrator: Hydrator
     let replayer: TraceReplayer
     let pulls: PullSources
+    let challenge: OriginChallenge
 
     var access: ImageAccess {
         ImageAccess(
@@ -176,13 +177,19 @@ package struct ImageOpener {
         if manifest.request.isRetention {
             if known == nil { table.retained.insert(manifest.digest) }
         } else if mount || name != nil || manifest.request.priority == .prefetch {
+            let hidden: Set<BlobKey> = await kinds.access.hiddenBlobs(of: manifest)
+            if !hidden.isEmpty { _ = try await challenge.check(manifest, only: hidden, isNew: false) }
             table.retained.remove(manifest.digest)
         }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
         do {
             await peers.join(manifest, isMounting: true)
-            if table.retained.contains(manifest.digest) != wasRetained { await evictor.kept.tell() }
+            if manifest.request.isRetention, known == nil {
+                try await evictor.kept.withhold(manifest.digest)
+            } else if table.retained.contains(manifest.digest) != wasRetained {
+                await evictor.kept.tell()
+            }
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
             var tries = 0
             while true {
@@ -225,6 +232,9 @@ package struct ImageOpener {
             return opened.info
         } catch {
             lookup?.cancel()
+            if wasRetained, !table.isMounted(manifest.digest), table.retained.insert(manifest.digest).inserted {
+                await evictor.kept.tell()
+            }
             if known?.isPartial == true { await restore(after: manifest) }
             throw error
         }

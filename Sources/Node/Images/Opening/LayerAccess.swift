@@ -1,3 +1,4 @@
+import Catalogue
 import ChunkCore
 import Integrity
 import Logging
@@ -71,6 +72,21 @@ final class LayerAccess {
         }
         return table.states.lists(.access(pair), besides: hidden)
             || chain.map { table.states.lists(.chain($0), besides: hidden) } == true
+    }
+
+    /// The blobs that a request would get only because the node retains a private image of another repository.
+    /// `check` covers the tar layers of other manifests, and `FileAccess` the files of models.
+    func hiddenBlobs(of manifest: ResolvedManifest) async -> Set<BlobKey> {
+        let hidden: Set<Digest> = table.retained.filter { table.hides($0, from: manifest.request.reference.name) }
+        if hidden.isEmpty || manifest.isModel { return [] }
+        if hidden.contains(manifest.digest) { return Set(manifest.keys) }
+        guard case .chunkd(let image) = manifest.content else { return [] }
+        await table.readListings(dependencies)
+        let found: [(ChunkdImage.Blob, BlobKey)] = zip(image.blobs, manifest.keys).filter { blob, _ in
+            table.states.lists(.access(blob.pair), besides: [])
+                && !table.states.lists(.access(blob.pair), besides: hidden)
+        }
+        return Set(found.map(\.1))
     }
 
     nonisolated func note(_ pair: LayerPair, by request: PullRequest) { puller.layers.noteObtained(pair, by: request) }

@@ -49,10 +49,13 @@ package final class OriginChallenge: Sendable {
 
     /// Throws unless the requested repository of a pulled image serves its data to its requester.
     /// - Parameter only: limits the check to these blobs, which gives no proof.
+    /// - Parameter isNew: if false, stored chunk indexes are used, and do not count as supplied by the request.
     /// - Returns: the manifest with the proof that `ImageAccess` requires.
-    package func check(_ manifest: ResolvedManifest, only: Set<BlobKey>? = nil) async throws -> ResolvedManifest {
+    package func check(
+        _ manifest: ResolvedManifest, only: Set<BlobKey>? = nil, isNew: Bool = true
+    ) async throws -> ResolvedManifest {
         let origin: Reference = manifest.request.reference
-        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: true)
+        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: isNew)
         // The files of models have their own proof: FileAccess.
         let challenged: [BlobParts] = blobs.filter { !$0.isFile && only?.contains($0.key) != false }
         _ = try await challenged.concurrentMap(width: Self.blobsAtOnce) { [self] blob in

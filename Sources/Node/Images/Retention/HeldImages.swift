@@ -305,7 +305,7 @@ final class HeldImages {
 
     // MARK: - The ledger
 
-    /// Without a readable ledger, the images count as this node's own, and are offered as such.
+    /// Without a readable ledger, public images count as this node's own, and are offered as such.
     func restore() async {
         let found: Ledger? = await opener.dependencies.disk.run { [path] in
             tolerating("cannot read the ledger of retention", mayBeMissing: true) {
