@@ -42,11 +42,8 @@ package struct PulledImageRequest: Codable, Equatable, Sendable {
     package var reference: String
     /// The digests and diff IDs of its layers.
     package var layers: [String]
-    /// The chain ID of its top snapshot.
-    package var snapshot: String?
 
-    package init(reference: String, layers: [String], snapshot: String? = nil) {
-        self.snapshot = snapshot
+    package init(reference: String, layers: [String]) {
         self.reference = reference
         self.layers = layers
     }
@@ -74,16 +71,8 @@ package struct ReusedLayerReply: Codable, Equatable, Sendable {
     package var keepsCredentials: Bool
     /// Whether it does, and this pull may have bypassed the mirror during an outage of the agent.
     package var mayHaveMissedPull: Bool
-    /// Whether it does, and the pull began well after the last outage.
-    package var hasSeenPull: Bool
-    /// Whether this is the top snapshot of an image whose containers must wait until it is complete.
-    package var holdsContainers: Bool
 
-    package init(
-        keepsCredentials: Bool, mayHaveMissedPull: Bool, hasSeenPull: Bool = false, holdsContainers: Bool = false
-    ) {
-        self.hasSeenPull = hasSeenPull
-        self.holdsContainers = holdsContainers
+    package init(keepsCredentials: Bool, mayHaveMissedPull: Bool) {
         self.keepsCredentials = keepsCredentials
         self.mayHaveMissedPull = mayHaveMissedPull
     }

@@ -125,7 +125,6 @@ package struct SnapshotService: Sendable {
         guard let record = chain.first, record.kind != .committed else {
             throw SnapshotError(.precondition, "snapshot \(key) is committed, expected active or view")
         }
-        try await awaitUnreadableImage(Array(chain.dropFirst()))
         let isPostponed: Bool = record.labels[Self.postponedLabel] != nil
         let found: [SnapshotMount] = try await mounts(of: record, Array(chain.dropFirst()), isNew: isPostponed)
         if isPostponed { _ = try await update(key, labels: [:], mask: ["labels." + Self.postponedLabel]) }

@@ -9,12 +9,9 @@ package actor PulledImages {
         package let reference: String
         /// The digests and diff IDs of its layers.
         package let layers: [String]
-        /// The chain ID of its top snapshot.
-        package let snapshot: String?
     }
 
-    /// Returns whether the image is incomplete.
-    package typealias Report = @Sendable (Image) async throws -> Bool
+    package typealias Report = @Sendable (Image) async throws -> Void
 
     private static let interval: Duration = .seconds(3)
     /// overlayfs cannot mount more, and 2 × 128 × 74 bytes fit into a request.
@@ -23,7 +20,6 @@ package actor PulledImages {
     private let client: ContainerdClient
     private let report: Report
     private var reported: Set<Record> = []
-    private var incomplete: [Record: Image] = [:]
 
     private struct Record: Hashable {
         let name: String
@@ -47,13 +43,10 @@ package actor PulledImages {
         }
     }
 
-    /// Reports the images that are new since the last call, and again those that were incomplete, since chunkd may have
-    /// restarted. After an error, the next call continues.
+    /// Reports the images that are new since the last call. After an error, the next call continues.
     package func reportNew() async throws {
         let records = Set(try await client.images().map { Record(name: $0.name, target: $0.target.digest) })
         reported.formIntersection(records)
-        incomplete = incomplete.filter { records.contains($0.key) }
-        for (record, image) in incomplete where try await !report(image) { incomplete[record] = nil }
         let new: Set<Record> = records.subtracting(reported)
         guard !new.isEmpty else { return }
         let targets = Set(new.map(\.target))
@@ -62,9 +55,7 @@ package actor PulledImages {
             let record = Record(name: image.name, target: image.target)
             guard new.contains(record) else { continue }
             if let reference: String = Self.source(of: image), sent.insert(reference).inserted {
-                let pulled = Image(
-                    reference: reference, layers: try await layers(of: image), snapshot: image.snapshots["chunkd"])
-                if try await report(pulled) { incomplete[record] = pulled }
+                try await report(Image(reference: reference, layers: try await layers(of: image)))
             }
             reported.insert(record)
         }

@@ -226,25 +226,18 @@ def test_promoted(side):
     return side.read(promoted)
 
 
-def start_reporter(side, cleanup, on_kubernetes):
-    """Runs the watchdog or a host's service, which tell the agent of containerd's images, until `cleanup` ends. Returns its log."""
-    node = side.node
+@contextlib.contextmanager
+def outage(side, cleanup, on_kubernetes=True):
+    """The agent is down. What tells it of containerd's images runs until `cleanup` ends: the watchdog, or a host's service."""
+    if not (node := side.node):
+        yield
+        return
     address, log = f"{node.containerd.directory}/sock", node.directory / f"reporter{side.suffix}.log"
     watch = ["chunksnap", "watch", f"--run-dir={node.sockets}", f"--agent-uid={pwd.getpwnam('chunkd').pw_uid}",
              f"--containerd={address}", f"--mirror={node.settings['mirror']['listen']}", f"--hosts-dir={node.directory}/unused"]
     report = ["chunkctl", "layers", "report", f"--address={address}", f"--config={node.config}"]
-    cleanup.callback(rig.Process(node.command(*(watch if on_kubernetes else report)), log).stop)
-    return log
-
-
-@contextlib.contextmanager
-def outage(side, cleanup, on_kubernetes=True):
-    """The agent is down, and a reporter waits for it."""
-    if not side.node:
-        yield
-        return
-    with side.node.agent_stopped():
-        log = start_reporter(side, cleanup, on_kubernetes)
+    with node.agent_stopped():
+        cleanup.callback(rig.Process(node.command(*(watch if on_kubernetes else report)), log).stop)
         rig.until(cri.TIMEOUT, "containerd's images are listed", lambda: "cannot report new images yet" in log.read_text())
         yield
 
@@ -267,8 +260,7 @@ def pull_without_agent(side, on_kubernetes):
                 alone = {name: value for name, value in side.node.settings.items() if name not in ("cluster", "indexer")}
                 side.node.config.write_text(json.dumps(alone))
             read = pool.submit(side.read, promoted)
-            # The container first waits 4 s for its image to be reported.
-            wait([read], timeout=7)
+            wait([read], timeout=3)
         return read.result()
 
 
@@ -336,64 +328,6 @@ def test_overtaken_in_restart(side):
         assert pull_around_outage(side, promoted, LOGIN["password"], ends_in_outage=False, after_outage=overtake)
         del side.registry.content[staged.repository]
     return side.read(promoted)
-
-
-def after_unseen_pull(side, pull, on_kubernetes):
-    """`pull` hides its credentials from the agent. The first repository is deleted as soon as the second image's container runs."""
-    staged = side.push("staging", side.layers(), is_indexed=True)
-    promoted = side.copy(staged, "private/production")
-    with contextlib.ExitStack() as cleanup, ThreadPoolExecutor(1) as pool:
-        def start():
-            container = cleanup.enter_context(side.containerd.container(promoted))
-            del side.registry.content[staged.repository]
-            return container
-
-        with side.first(staged):
-            # The agent restarts, and the reporter is ready before the pull.
-            with outage(side, cleanup, on_kubernetes):
-                pass
-            assert pull(staged, promoted)
-            started = pool.submit(start)
-            # This outlasts the wait for the image's report, after which only the agent holds the container.
-            wait([started], timeout=7)
-        return side.containerd.execute(started.result(), "/busybox", "sha256sum", "/data")
-
-
-@as_on_overlayfs
-def test_private_on_host(side):
-    with settings(side.node, "credentials", fromPulls="off"):
-        return after_unseen_pull(side, lambda _, promoted: side.pull(promoted, LOGIN["password"]), on_kubernetes=False)
-
-
-@as_on_overlayfs
-def test_readable_on_host(side):
-    """A copy that the node can read starts while its last layer is held back, and so does the first image."""
-    staged = side.push("staging", side.layers(), is_indexed=True)
-    promoted = side.copy(staged, "production")
-    with settings(side.node, "credentials", fromPulls="off"), contextlib.ExitStack() as cleanup:
-        if side.node:
-            start_reporter(side, cleanup, on_kubernetes=False)
-        with side.first(staged), side.containerd.container(staged):
-            assert side.pull(promoted)
-            container = cleanup.enter_context(side.containerd.container(promoted))
-            del side.registry.content[staged.repository]
-        return side.containerd.execute(container, "/busybox", "sha256sum", "/data")
-
-
-@as_on_overlayfs
-def test_overtaken_after_restart(side):
-    """The agent is back and has seen another tenant's pull, but this one got containerd's hosts without the mirror."""
-    def pull(staged, promoted):
-        assert side.pull(staged)
-        hosts = side.containerd.directory / "hosts" / side.registry.host / "hosts.toml"
-        usual = hosts.read_text()
-        hosts.write_text(side.fleet.hosts_file(side.registry) + "[host]\n")
-        try:
-            return side.pull(promoted, LOGIN["password"])
-        finally:
-            hosts.write_text(usual)
-
-    return after_unseen_pull(side, pull, on_kubernetes=True)
 
 
 @as_on_overlayfs

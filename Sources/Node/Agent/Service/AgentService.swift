@@ -104,18 +104,14 @@ package final class AgentService: ControlService {
         }
         return ReusedLayerReply(
             keepsCredentials: pulls.keepsCredentials,
-            mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt),
-            hasSeenPull: await pulls.hasSeenPull(beganAt: request.beganAt),
-            holdsContainers: await pulls.holdsContainers(on: chain))
+            mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt))
     }
     package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         guard let image = try? Reference(request.reference), image.digest != nil else {
             throw ControlError(.invalidRequest, "the reference is not HOST/NAME@DIGEST")
         }
         try await answering(sync.waitUntilSynced)
-        let layers: [Digest] = request.layers.compactMap { Digest($0) }
-        return PulledImageReply(
-            isSource: await pulls.note(image, with: layers, snapshot: request.snapshot.flatMap { Digest($0) }))
+        return PulledImageReply(isSource: await pulls.note(image, with: Set(request.layers.compactMap { Digest($0) })))
     }
 
     // MARK: - Operations

@@ -27,7 +27,6 @@ package final class PullSources {
     private let table: ImageTable
     private let recorder: ImageRecorder
     nonisolated let documents: PulledDocuments
-    private let unreadable: UnreadableImages
     private var sourceTable = PullSourceTable()
     private var loading: Task<Void, Never>?
     /// The last write to the catalogue. The next one follows it.
@@ -54,7 +53,6 @@ package final class PullSources {
         self.table = table
         self.recorder = recorder
         documents = PulledDocuments(dependencies)
-        unreadable = UnreadableImages(dependencies)
         guard keepsCredentials else { return }
         Task { @ImageActor [weak self] in
             while self?.outage.tick(at: .now) != nil { try await Task.sleep(for: MirrorOutage.tickInterval) }
@@ -87,19 +85,13 @@ package final class PullSources {
 
     /// Records an image that containerd lists, if one of these layers is incomplete, and returns whether that is so.
     /// Looking up the other images would only cost their registries requests.
-    package func note(_ image: Reference, with layers: [Digest], snapshot: Digest?) async -> Bool {
+    package func note(_ image: Reference, with layers: Set<Digest>) async -> Bool {
         let isNeeded: Bool = table.states.values.contains { state in
             state.info.blobs.contains { !$0.fullyCached && layers.contains($0.digest) }
         }
         guard isNeeded, let digest = image.digest else { return false }
-        let key = PullSourceTable.Key(image.name, digest)
-        if keepsCredentials && outage.hasSeen(key) || table.states[digest]?.repository?.name == image.name {
-            unreadable.forget(key)
-        } else if let snapshot {
-            unreadable.note(image, snapshot: snapshot, layers: layers)
-        }
         await load()
-        if sourceTable.pulls[key]?.isActive != true {
+        if sourceTable.pulls[PullSourceTable.Key(image.name, digest)]?.isActive != true {
             await note(image, document: nil, unconfirmed: nil)
         }
         return true
@@ -108,21 +100,11 @@ package final class PullSources {
     /// Whether a running pull of this snapshot may have bypassed the mirror with credentials that the agent would keep.
     /// - Parameter beganAt: in Unix seconds; nil for now.
     package func mayHaveMissedPull(of chain: Digest, beganAt: Double?) -> Bool {
-        keepsCredentials
-            && outage.mayHaveHidden(pullOfAge: Self.age(beganAt), at: .now) { key in
+        let age: Double = beganAt.map { min(max(0, WallClock.seconds - $0), Self.maxPullAge) } ?? 0
+        return keepsCredentials
+            && outage.mayHaveHidden(pullOfAge: .seconds(age), at: .now) { key in
                 sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
             }
-    }
-
-    /// Whether the agent certainly has the credentials of a pull that began then.
-    package func hasSeenPull(beganAt: Double?) -> Bool {
-        keepsCredentials && outage.wasOver(at: .now - Self.age(beganAt))
-    }
-
-    package func holdsContainers(on snapshot: Digest) -> Bool { unreadable.holdsContainers(on: snapshot) }
-
-    private static func age(_ beganAt: Double?) -> Duration {
-        .seconds(beganAt.map { min(max(0, WallClock.seconds - $0), maxPullAge) } ?? 0)
     }
 
     /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.

@@ -50,26 +50,6 @@ extension SnapshotService {
             .unavailable, "the layer is incomplete, and chunkd was not running when this pull began: pull it again")
     }
 
-    /// Holds a container while its image is incomplete and the node cannot read that image's own repository.
-    func awaitUnreadableImage(_ ancestors: [SnapshotRecord]) async throws(SnapshotError) {
-        // containerd prefixes the names of the layers that it unpacks, and Docker adds a snapshot above the image.
-        func chain(_ record: SnapshotRecord) -> String { String(record.name.split(separator: "/").last ?? "") }
-        guard let reuse, let provided = ancestors.first(where: { $0.image != nil }),
-            let top = ancestors.first(where: { Digest(chain($0)) != nil })
-        else { return }
-        let name: String = chain(top)
-        let reportedBy = reuse.reportDeadline(above: provided.name, topAge: .nanoseconds(max(0, now() - top.created)))
-        let layers: [UInt64] = ancestors.filter(\.isLayer).map(\.id)
-        let mayStart: Bool = await Caller.waits { [host] in
-            await reuse.holdContainer(on: name, reportedBy: reportedBy) {
-                // The mount that follows repairs or reports a layer that is missing.
-                if let native = provided.nativeImage { return (try? await host.isComplete(native)) ?? true }
-                return (try? await host.mountLayers(layers)) ?? true
-            }
-        }
-        guard mayStart else { throw SnapshotError(.unavailable, "the image's layers are being downloaded: try again") }
-    }
-
     /// What chunkd provides for a layer. Nil when containerd has to unpack it.
     private func image(of target: LayerTarget, above below: SnapshotRecord?) async throws -> SnapshotRecord.Image? {
         guard let below else { return try await take(target) }

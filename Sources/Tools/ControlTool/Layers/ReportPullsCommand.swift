@@ -37,8 +37,8 @@ extension PulledImages {
     /// Reports through chunkctl's connection.
     init(_ client: ContainerdClient, _ connection: ConnectionOptions) {
         self.init(client) { image in
-            let request = PulledImageRequest(reference: image.reference, layers: image.layers, snapshot: image.snapshot)
-            return try await connection.client().notePulled(request)?.isSource == true
+            let request = PulledImageRequest(reference: image.reference, layers: image.layers)
+            _ = try await connection.client().notePulled(request)
         }
     }
 
