@@ -50,7 +50,7 @@ package struct ControlRoute: Sendable {
         ) { try await $0.notePulled($1) },
         post(
             "/v1/reused-layers", "reused_layer",
-            "For chunksnap: says whether the mirror may have missed a pull that reuses a layer."
+            "For chunksnap: says whether a pull that reuses a layer may continue."
         ) { try await $0.checkReuse($1) },
         get("/v1/images", "images", "Lists the images on this node.") { try await $0.images() },
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {

@@ -63,6 +63,12 @@ package struct ReusedLayerRequest: Codable, Equatable, Sendable {
     package var chain: String
     /// When the pull began, in Unix seconds. The default is now.
     package var beganAt: Double?
+    /// The image that the snapshot came with, by digest.
+    package var source: String?
+    /// The digest of the pull's manifest.
+    package var manifest: String?
+    /// The repositories from which containerd has pulled that manifest, without ports.
+    package var repositories: [String]?
 }
 
 /// Answer to `POST /v1/reused-layers`.
@@ -71,6 +77,10 @@ package struct ReusedLayerReply: Codable, Equatable, Sendable {
     package var keepsCredentials: Bool
     /// Whether it does, and this pull may have bypassed the mirror during an outage of the agent.
     package var mayHaveMissedPull: Bool
+    /// Whether the agent is completing the layer, because one of the repositories refuses it.
+    package var mustWait: Bool?
+    /// Whether that has failed.
+    package var cannotComplete: Bool?
 
     package init(keepsCredentials: Bool, mayHaveMissedPull: Bool) {
         self.keepsCredentials = keepsCredentials

@@ -11,8 +11,14 @@ let installerFuzzTargets: [FuzzTarget] = [
     FuzzTarget(
         name: "image-links",
         run: { _ = (ImageLinks(json: $0), PulledImages.diffIDs(inConfig: $0), ReuseReply(json: $0)) }),
-    FuzzTarget(name: "lease-list", run: { _ = GateProtocol.ContainerdLease.creation(inList: $0[...]) }),
+    FuzzTarget(name: "lease-list", run: fuzzLease),
 ]
+
+@Sendable private func fuzzLease(_ bytes: [UInt8]) {
+    _ = GateProtocol.ContainerdLease.creation(inList: bytes[...])
+    _ = GateProtocol.ContainerdLease.content(inResources: bytes[...])
+    _ = GateProtocol.ContainerdLease.repositories(inInfo: bytes[...])
+}
 
 @Sendable private func fuzzBusMessage(_ bytes: [UInt8]) {
     if BusMessage(bytes) != nil { require(BusMessage.length(of: bytes) == bytes.count, "a message of another length") }

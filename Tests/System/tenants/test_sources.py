@@ -330,6 +330,64 @@ def test_overtaken_in_restart(side):
     return side.read(promoted)
 
 
+def after_unseen_pull(side, pull):
+    """`pull` hides its credentials from the agent. The first repository is deleted as soon as it has returned."""
+    staged = side.push("staging", side.layers(), is_indexed=True)
+    promoted = side.copy(staged, "private/production")
+    unrelated = side.push("unrelated", side.layers()[:1])
+
+    def promote():
+        assert pull(staged, promoted)
+        del side.registry.content[staged.repository]
+
+    with ThreadPoolExecutor(1) as pool:
+        with side.first(staged):
+            side.kill_agent()
+            pulled = pool.submit(promote)
+            wait([pulled], timeout=3)
+            # Nothing else waits with that pull.
+            with side.containerd.container(staged):
+                assert side.pull(unrelated)
+            assert not side.node or not pulled.done(), f"the pull has not waited for its layer: {pulled.exception()}"
+        pulled.result()
+    return side.read(promoted)
+
+
+@as_on_overlayfs
+def test_private_on_host(side):
+    with settings(side.node, "credentials", fromPulls="off"):
+        return after_unseen_pull(side, lambda _, promoted: side.pull(promoted, LOGIN["password"]))
+
+
+@as_on_overlayfs
+def test_readable_on_host(side):
+    """A copy that the node can read is pulled and starts while its last layer is held back."""
+    staged = side.push("staging", side.layers(), is_indexed=True)
+    promoted = side.copy(staged, "production")
+    with settings(side.node, "credentials", fromPulls="off"), contextlib.ExitStack() as cleanup:
+        with side.first(staged):
+            assert side.pull(promoted)
+            del side.registry.content[staged.repository]
+            container = cleanup.enter_context(side.containerd.container(promoted))
+        return side.containerd.execute(container, "/busybox", "sha256sum", "/data")
+
+
+@as_on_overlayfs
+def test_overtaken_after_restart(side):
+    """The agent is back and has seen another tenant's pull, but this one got containerd's hosts without the mirror."""
+    def pull(staged, promoted):
+        assert side.pull(staged)
+        hosts = side.containerd.directory / "hosts" / side.registry.host / "hosts.toml"
+        usual = hosts.read_text()
+        hosts.write_text(side.fleet.hosts_file(side.registry) + "[host]\n")
+        try:
+            return side.pull(promoted, LOGIN["password"])
+        finally:
+            hosts.write_text(usual)
+
+    return after_unseen_pull(side, pull)
+
+
 @as_on_overlayfs
 def test_unsynced_records(side):
     """Right after a pull, the node loses what the agent has not synced, as in a power cut."""
@@ -496,3 +554,16 @@ def test_errors(side):
 
     image = side.push("private/app", side.layers()[:1])
     return [error(image.reference + "0", LOGIN["password"]), error(image.reference, "wrong")]
+
+
+def test_private_without_source(sides):
+    """The first repository is deleted while the pull waits. The pull fails instead of leaving an unreadable image."""
+    _, side = sides
+    staged = side.push("staging", side.layers(), is_indexed=True)
+    promoted = side.copy(staged, "private/production")
+    with settings(side.node, "credentials", fromPulls="off"), ThreadPoolExecutor(1) as pool:
+        with side.first(staged):
+            pulled = pool.submit(side.pull, promoted, LOGIN["password"])
+            wait([pulled], timeout=2)
+            del side.registry.content[staged.repository]
+        assert not pulled.result(cri.TIMEOUT)

@@ -372,7 +372,8 @@ package enum GateProtocol {
         /// Have the containerd with this process ID remove its record of a layer. Without a record, only check that it can
         /// be reached. → `reply`
         case removeRecord(process: UInt32, ContainerdRecord?)
-        /// Ask that containerd when it created a lease. → `reply`, value = nanoseconds since 1970; ENOENT without it
+        /// Ask that containerd about a lease. → `reply`, value = its creation in nanoseconds since 1970, message = its
+        /// manifest and the repositories of that, if it has one; ENOENT without the lease
         case findLease(process: UInt32, ContainerdLease)
         /// Check that these chain IDs, lowest first, follow from the content of a native image. → `reply`, value = the
         /// number of its further layers; EINVAL when they do not, ENOENT when there is no such image

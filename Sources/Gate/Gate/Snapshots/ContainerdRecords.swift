@@ -2,7 +2,7 @@ import ChunkCore
 import Glibc
 import LinuxSystem
 
-/// The gate's two calls to containerd, for chunksnap, which may not open containerd's socket:
+/// The gate's calls to containerd, for chunksnap, which may not open containerd's socket:
 /// docs/internals/formats/snapshots.md, "Pending layers" and "Reused layers".
 final class ContainerdRecords: Sendable {
     /// containerd may take seconds, so these calls share no thread with others.
@@ -35,9 +35,25 @@ final class ContainerdRecords: Sendable {
                 guard let time = GateProtocol.ContainerdLease.creation(inList: list) else {
                     throw SystemError(ENOENT, "find lease", lease.id)
                 }
-                answer(.done(time))
+                // The time is useful on its own.
+                answer(.reply(errno: 0, value: time, message: (try? Self.manifest(in: lease, process)) ?? ""))
             } catch { answer(.refused(error.errno, "\(error)")) }
         }
+    }
+
+    /// The digest of a manifest in the lease, and then its repositories. Empty if there is none.
+    private static func manifest(
+        in lease: GateProtocol.ContainerdLease, _ process: UInt32
+    ) throws(SystemError) -> String {
+        func ask(_ method: String, _ name: String) throws(SystemError) -> ArraySlice<UInt8> {
+            try call(request(method, in: lease.namespace, [0x0A] + text(name)), on: try connect(to: process))
+        }
+        let resources: ArraySlice<UInt8> = try ask("leases.v1.Leases/ListResources", lease.id)
+        for blob in GateProtocol.ContainerdLease.content(inResources: resources) {
+            let info: ArraySlice<UInt8> = try ask("content.v1.Content/Info", "\(blob)")
+            if let names = GateProtocol.ContainerdLease.repositories(inInfo: info) { return "\(blob) \(names)" }
+        }
+        return ""
     }
 
     // MARK: - The socket

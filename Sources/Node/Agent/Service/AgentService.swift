@@ -102,9 +102,19 @@ package final class AgentService: ControlService {
         guard let chain = Digest(request.chain) else {
             throw ControlError(.invalidRequest, "the chain is not a digest")
         }
-        return ReusedLayerReply(
+        var reply = ReusedLayerReply(
             keepsCredentials: pulls.keepsCredentials,
             mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt))
+        guard !reply.mayHaveMissedPull, let source = request.source.flatMap({ try? Reference($0) }),
+            let manifest = request.manifest.flatMap({ Digest($0) })
+        else { return reply }
+        let pull = ReusingPull(
+            chain: chain, source: source, manifest: manifest, repositories: request.repositories ?? [])
+        guard let unseen = await pulls.unseenPart(of: pull, beganAt: request.beganAt) else { return reply }
+        try await answering(sync.waitUntilSynced)
+        let verdict: ReusingPull.Verdict = await pulls.judge(unseen)
+        (reply.mustWait, reply.cannotComplete) = (verdict == .wait, verdict == .fail)
+        return reply
     }
     package func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply {
         guard let image = try? Reference(request.reference), image.digest != nil else {

@@ -51,7 +51,7 @@ struct RegistryAccess {
         }.map(\.0.descriptor).max { $0.size < $1.size }
     }
 
-    private nonisolated static func ask(
+    nonisolated static func ask(
         _ registry: RegistryClient, for layer: Descriptor, of image: Reference
     ) async throws {
         let timeout = RegistryError(.unreachable, "no host grants a layer of \(image.name) in time")

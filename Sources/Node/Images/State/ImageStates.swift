@@ -80,6 +80,9 @@ struct ImageStates: Sequence {
     /// Whether an image has it. Items of listings count once `ImageTable.readListings` has returned.
     func has(_ shared: Shared) -> Bool { uses[shared] != nil }
 
+    /// The name of a chain's top layer. This searches all listings.
+    func layer(ofChain chain: Digest) -> Digest? { listings.values.lazy.compactMap { $0.layer(ofChain: chain) }.first }
+
     /// Whether an image other than these lists it.
     func lists(_ item: ManifestListing.Item, besides images: Set<Digest>) -> Bool {
         guard let count: Int = uses[.listed(item)] else { return false }

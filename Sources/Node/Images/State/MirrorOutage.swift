@@ -31,13 +31,16 @@ struct MirrorOutage {
         }
     }
 
+    /// Whether a pull that began then has certainly passed through the mirror.
+    func wasOver(at start: ContinuousClock.Instant) -> Bool { start >= ended + Self.aftermath }
+
     /// Whether a running pull may have bypassed the mirror. `couldBe` says whether it could be a given one.
     mutating func mayHaveHidden(
         pullOfAge age: Duration, at now: ContinuousClock.Instant, unless couldBe: (PullSourceTable.Key) -> Bool
     ) -> Bool {
         tick(at: now)
         let start: ContinuousClock.Instant = now - age
-        guard start < ended + Self.aftermath else { return false }
+        guard !wasOver(at: start) else { return false }
         // What the mirror has seen since then may be another tenant's pull of the same layer.
         if start < ended, start >= began ?? start { return true }
         return !seen.contains { $0.value >= start - Self.aftermath && couldBe($0.key) }

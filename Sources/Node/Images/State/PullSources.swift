@@ -27,6 +27,7 @@ package final class PullSources {
     private let table: ImageTable
     private let recorder: ImageRecorder
     nonisolated let documents: PulledDocuments
+    private let reused: ReusedLayers
     private var sourceTable = PullSourceTable()
     private var loading: Task<Void, Never>?
     /// The last write to the catalogue. The next one follows it.
@@ -53,6 +54,7 @@ package final class PullSources {
         self.table = table
         self.recorder = recorder
         documents = PulledDocuments(dependencies)
+        reused = ReusedLayers(dependencies, table)
         guard keepsCredentials else { return }
         Task { @ImageActor [weak self] in
             while self?.outage.tick(at: .now) != nil { try await Task.sleep(for: MirrorOutage.tickInterval) }
@@ -66,7 +68,7 @@ package final class PullSources {
         await note(image, document: document, unconfirmed: unconfirmed)
     }
 
-    private func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+    func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
         guard let digest = image.digest else { return }
         await load()
         let key = PullSourceTable.Key(image.name, digest)
@@ -100,11 +102,29 @@ package final class PullSources {
     /// Whether a running pull of this snapshot may have bypassed the mirror with credentials that the agent would keep.
     /// - Parameter beganAt: in Unix seconds; nil for now.
     package func mayHaveMissedPull(of chain: Digest, beganAt: Double?) -> Bool {
-        let age: Double = beganAt.map { min(max(0, WallClock.seconds - $0), Self.maxPullAge) } ?? 0
-        return keepsCredentials
-            && outage.mayHaveHidden(pullOfAge: .seconds(age), at: .now) { key in
-                sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
-            }
+        keepsCredentials && outage.mayHaveHidden(pullOfAge: Self.age(beganAt), at: .now) { mayHave(chain, $0) }
+    }
+
+    /// The pull with only those repositories whose credentials the agent may lack. Nil if there are none.
+    package func unseenPart(of pull: ReusingPull, beganAt: Double?) async -> ReusingPull? {
+        var unseen: ReusingPull = pull
+        if keepsCredentials {
+            if outage.wasOver(at: .now - Self.age(beganAt)) { return nil }
+            await load()
+            let known = Set(sourceTable.pulls.filter { $1.isActive && mayHave(pull.chain, $0) }.keys.map(\.repository))
+            unseen.images.removeAll { known.contains($0?.name ?? "") }
+        }
+        return unseen.images.isEmpty ? nil : unseen
+    }
+
+    package func judge(_ pull: ReusingPull) async -> ReusingPull.Verdict { await reused.judge(pull, self) }
+
+    private func mayHave(_ chain: Digest, _ key: PullSourceTable.Key) -> Bool {
+        sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
+    }
+
+    private static func age(_ beganAt: Double?) -> Duration {
+        .seconds(beganAt.map { min(max(0, WallClock.seconds - $0), maxPullAge) } ?? 0)
     }
 
     /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.

@@ -30,14 +30,17 @@ extension SnapshotNode {
         try await ask(.removeRecord(process: UInt32(clamping: caller.process), record), within: Self.slowCall)
     }
 
-    /// When containerd created the caller's lease, in Unix seconds. Nil if that cannot be found out.
-    func leaseCreation(of caller: ContainerdCaller) async -> Double? {
+    /// What the caller's lease says about its pull. Nil if that cannot be found out.
+    func lease(of caller: ContainerdCaller) async -> LayerReuse.Lease? {
         guard let id = caller.lease, let lease = GateProtocol.ContainerdLease(namespace: caller.namespace, id: id)
         else { return nil }
         do throws(SnapshotError) {
             let request: GateProtocol.Request = .findLease(process: UInt32(clamping: caller.process), lease)
-            guard case .reply(_, let nanoseconds, _) = try await ask(request, within: Self.slowCall) else { return nil }
-            return Double(nanoseconds) * 1e-9
+            guard case .reply(_, let nanoseconds, let text) = try await ask(request, within: Self.slowCall)
+            else { return nil }
+            let words: [String] = text.split(separator: " ").map { String($0) }
+            return LayerReuse.Lease(
+                beganAt: Double(nanoseconds) * 1e-9, manifest: words.first, repositories: Array(words.dropFirst()))
         } catch {
             logger.info("cannot tell when a pull began", metadata: ["error": "\(error)"])
             return nil

@@ -40,14 +40,13 @@ extension SnapshotService {
         return true
     }
 
-    /// Fails a pull whose image could be read only with the credentials of other pulls, which may expire.
+    /// Delays or fails a pull whose image could be read only with the credentials of other pulls, which may expire.
     func checkReuse(of record: SnapshotRecord) async throws(SnapshotError) {
-        guard let image = record.image, await reuse?.mayLackCredentials(for: record.name) == true else { return }
+        guard let image = record.image, let reason = await reuse?.objection(to: record.name, of: image) else { return }
         do throws(SnapshotError) {
             if try await record.isLayer ? host.mountLayers([record.id]) : host.isComplete(image) { return }
         } catch { if error.code != .notFound { throw error } }
-        throw SnapshotError(
-            .unavailable, "the layer is incomplete, and chunkd was not running when this pull began: pull it again")
+        throw SnapshotError(.unavailable, "the layer is incomplete, and \(reason)")
     }
 
     /// What chunkd provides for a layer. Nil when containerd has to unpack it.

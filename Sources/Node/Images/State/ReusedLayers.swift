@@ -1,0 +1,136 @@
+import Catalogue
+import ChunkCore
+import Concurrency
+import Fetching
+import Logging
+import OCISpec
+import RegistryClient
+
+/// A running pull that takes over another image's snapshot.
+package struct ReusingPull: Sendable {
+    package enum Verdict: Sendable { case proceed, wait, fail }
+
+    static let maxRepositories: Int = 16
+
+    let chain: Digest
+    /// The image that the snapshot came with, by digest.
+    let source: Reference
+    /// The pulled manifest in each other repository that the pull may use. Nil stands for one that is not known.
+    var images: [Reference?]
+
+    /// - Parameter repositories: as in containerd's labels, which omit the port. On the source's host, its port is assumed.
+    package init(chain: Digest, source: Reference, manifest: Digest, repositories: [String]) {
+        self.chain = chain
+        self.source = source
+        let registry: String = source.registry
+        let host: Substring =
+            registry.hasPrefix("[") ? registry.dropFirst().prefix { $0 != "]" } : registry.prefix { $0 != ":" }
+        let named: [Reference?] = repositories.prefix(Self.maxRepositories).map { name in
+            let full: String = name.hasPrefix("\(host)/") ? "\(registry)\(name.dropFirst(host.count))" : name
+            return try? Reference(full).byDigest(manifest)
+        }
+        images = named.filter { $0?.name != source.name }
+        if repositories.count > Self.maxRepositories { images.append(nil) }
+    }
+}
+
+/// Completes a layer for a pull whose repository refuses the node: docs/internals/formats/snapshots.md, "Unreadable
+/// repositories". chunksnap repeats its request while the pull waits.
+@ImageActor
+final class ReusedLayers {
+    private struct Check {
+        let isRefused: Task<Bool, Never>
+        let began: ContinuousClock.Instant = .now
+    }
+
+    private struct Completion {
+        let began: ContinuousClock.Instant = .now
+        var hasFailed: Bool = false
+    }
+
+    /// Below the 10 s for which chunksnap waits for a response.
+    private static let checkTimeout: Duration = .seconds(6)
+    private static let checkInterval: Duration = .seconds(15)
+    /// Time in which a new source can repair a lost layer.
+    private static let repairTime: Duration = .seconds(10)
+    private static let maxPasses: Int = 3
+
+    private let dependencies: ImageDependencies
+    private let table: ImageTable
+    private var checks: [String: Check] = [:]
+    private var completions: [Digest: Completion] = [:]
+
+    nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable) {
+        self.dependencies = dependencies
+        self.table = table
+    }
+
+    func judge(_ pull: ReusingPull, _ pulls: PullSources) async -> ReusingPull.Verdict {
+        let blobs: [BlobKey] = await incompleteBlobs(of: pull)
+        guard !blobs.isEmpty else { return .proceed }
+        checks = checks.filter { .now - $0.value.began < Self.checkInterval * 2 }
+        let results: [Task<Bool, Never>] = pull.images.compactMap(\.self).map {
+            check($0, isPortKnown: $0.registry == pull.source.registry, pulls)
+        }
+        var isRefused: Bool = results.count < pull.images.count
+        for result in results where await result.value { isRefused = true }
+        guard isRefused else { return .proceed }
+        guard let completion = completions[pull.chain] else {
+            complete(blobs, for: pull)
+            return .wait
+        }
+        let isLost: Bool = await dependencies.fetchQueue.lost().keys.contains(where: blobs.contains)
+        return completion.hasFailed || (isLost && .now - completion.began > Self.repairTime) ? .fail : .wait
+    }
+
+    private func incompleteBlobs(of pull: ReusingPull) async -> [BlobKey] {
+        await table.readListings(dependencies)
+        // Each snapshot of a native image shows all of its blobs.
+        let all: [Digest] = pull.source.digest.flatMap { table.states[$0]?.names } ?? []
+        let names: [Digest] = table.states.layer(ofChain: pull.chain).map { [$0] } ?? all
+        return await dependencies.fetchQueue.incompleteLayers().filter { names.contains($0.blob) }
+    }
+
+    /// A repository that admits the node becomes a source at once.
+    private func check(_ image: Reference, isPortKnown: Bool, _ pulls: PullSources) -> Task<Bool, Never> {
+        let last: Check? = checks["\(image)"]
+        if let last, .now - last.began < Self.checkInterval { return last.isRefused }
+        let task = Task<Bool, Never> { [registry = dependencies.registry] in
+            do {
+                try await withTimeout(Self.checkTimeout) {
+                    let layers: [PullSourceTable.Layer] = try await pulls.documents.layers(of: image, mayDownload: true)
+                    guard let layer = layers.max(by: { $0.size < $1.size }) else { return }
+                    let blob = Descriptor(mediaType: "", digest: layer.digest, size: layer.size)
+                    try await RegistryAccess.ask(registry, for: blob, of: image)
+                }
+            } catch {
+                guard isPortKnown, (error as? RegistryError)?.isOutage ?? true else { return true }
+                // An outage neither is a refusal nor ends one.
+                return await last?.isRefused.value ?? false
+            }
+            await pulls.note(image, document: nil, unconfirmed: pulls.unconfirmedClient(of: image))
+            return false
+        }
+        checks["\(image)"] = Check(isRefused: task)
+        return task
+    }
+
+    private func complete(_ blobs: [BlobKey], for pull: ReusingPull) {
+        completions[pull.chain] = Completion()
+        dependencies.logger.info(
+            "a pull waits for a layer that it shares, since the node cannot read its repository",
+            metadata: ["layer": "\(pull.chain)", "source": "\(pull.source)"])
+        Task { [queue = dependencies.fetchQueue] in
+            // A replay goes before background work, and the prefetches retry. This task is never cancelled.
+            _ = await queue.replay(blobs.map { FetchEventQueue.Portion($0) })
+            for _ in 0..<Self.maxPasses {
+                _ = await queue.prefetch(blobs) { _ in }
+                try? await Task.sleep(for: .seconds(1))
+            }
+            // Only a pull whose layer is still incomplete sees this.
+            completions[pull.chain]?.hasFailed = true
+            try? await Task.sleep(for: Self.checkTimeout + .seconds(1))
+            completions[pull.chain] = nil
+        }
+    }
+}

@@ -1,0 +1,24 @@
+import ChunkCore
+import OCISpec
+import Testing
+
+@testable import Images
+
+struct ReusingPullTests {
+    private func names(_ repositories: [String]) throws -> [String?] {
+        let digest = try #require(Digest("sha256:" + String(repeating: "a", count: 64)))
+        let source = try Reference("one.example:5000/first")
+        let pull = ReusingPull(chain: digest, source: source, manifest: digest, repositories: repositories)
+        return pull.images.map { $0?.name }
+    }
+
+    @Test func theSourceNeedsNoCheckAndSuppliesThePort() throws {
+        let found = try names(["one.example/first", "one.example/second", "two.example/first"])
+        #expect(found == ["one.example:5000/second", "two.example/first"])
+    }
+
+    @Test func invalidAndExcessNamesAreUnknown() throws {
+        #expect(try names(["?"]) == [nil])
+        #expect(try names(Array(repeating: "one.example/first", count: 17)) == [nil])
+    }
+}
