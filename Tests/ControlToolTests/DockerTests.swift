@@ -156,6 +156,18 @@ import Testing
         #expect(DockerRequest(json: Array(json.utf8))?.newNames == names)
     }
 
+    @Test func pullsAndNewContainersNameTheirImage() {
+        func post(_ target: String, _ body: String = "") -> DockerRequest? {
+            let json = #"{"RequestMethod": "POST", "RequestUri": "\#(target)", "RequestBody": "\#(body)"}"#
+            return DockerRequest(json: Array(json.utf8))
+        }
+        #expect(post("/v1.51/images/create?fromImage=r%3A5000%2Fa&tag=1")?.pulledImage == "r:5000/a:1")
+        #expect(post("/images/create?fromImage=a&tag=sha256%3Aab")?.pulledImage == "a@sha256:ab")
+        #expect(post("/images/create?fromSrc=-&tag=1")?.pulledImage == nil)
+        #expect(post("/v1.51/containers/create?name=c", "eyJJbWFnZSI6ImEifQ==")?.containerImage == "a")
+        #expect(post("/containers/create", "?")?.containerImage == nil)
+    }
+
     @Test(arguments: [
         ("27.5.1", false), ("28.0.0-rc.1", true), ("28.5.2+dfsg3", true), ("v29.0.4", true), ("29.1.1", true),
         ("29.1.2", false), ("29.1.10", false), ("29.2.0", false), ("30.0.0", false), ("dev", false),

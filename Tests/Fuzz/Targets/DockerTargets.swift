@@ -24,6 +24,7 @@ let dockerFuzzTargets = [
     for name in DockerRequest(json: bytes).map({ $0.imagesToRead + $0.newNames }) ?? [] {
         require(ImageSelector(name).matches(name: name, target: SHA256.hash(bytes)), "\(name) does not select itself")
     }
+    _ = DockerRequest(json: bytes).map { ($0.pulledImage, $0.containerImage) }
     if let info = try? DockerInfo(json: bytes) {
         _ = DockerPlan.hidden(info, keepsImages: false)
         _ = info.inspectionDefect

@@ -102,15 +102,22 @@ package final class AgentService: ControlService {
         guard let chain = Digest(request.chain) else {
             throw ControlError(.invalidRequest, "the chain is not a digest")
         }
-        var reply = ReusedLayerReply(
-            keepsCredentials: pulls.keepsCredentials,
-            mayHaveMissedPull: await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt))
-        guard !reply.mayHaveMissedPull, let source = request.source.flatMap({ try? Reference($0) }),
-            let manifest = request.manifest.flatMap({ Digest($0) })
-        else { return reply }
-        let pull = ReusingPull(
-            chain: chain, source: source, manifest: manifest, repositories: request.repositories ?? [])
-        guard let unseen = await pulls.unseenPart(of: pull, beganAt: request.beganAt) else { return reply }
+        var reply = ReusedLayerReply(keepsCredentials: pulls.keepsCredentials, mayHaveMissedPull: false)
+        let manifest: Digest? = request.manifest.flatMap { Digest($0) }
+        let repositories: [String] = request.repositories ?? []
+        let unseen: ReusingPull?
+        if let holder = Digest(request.source ?? ""), let manifest, let own = try? Reference(repositories.first ?? "") {
+            // This is from Docker's plugin. Docker never gives the mirror its credentials.
+            unseen = ReusingPull(chain: chain, holder: holder, image: own.byDigest(manifest))
+        } else {
+            reply.mayHaveMissedPull = await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt)
+            guard !reply.mayHaveMissedPull, let source = try? Reference(request.source ?? ""), let manifest else {
+                return reply
+            }
+            let pull = ReusingPull(chain: chain, source: source, manifest: manifest, repositories: repositories)
+            unseen = await pulls.unseenPart(of: pull, beganAt: request.beganAt)
+        }
+        guard let unseen else { return reply }
         try await answering(sync.waitUntilSynced)
         let verdict: ReusingPull.Verdict = await pulls.judge(unseen)
         (reply.mustWait, reply.cannotComplete) = (verdict == .wait, verdict == .fail)

@@ -41,6 +41,8 @@ struct ManifestListing: Sendable {
 
     var pairs: [LayerPair] { layers.map(\.pair) }
 
+    var hasChains: Bool { layers.contains { $0.chain != nil } }
+
     func layer(ofChain chain: Digest) -> Digest? { layers.first { $0.chain == chain }?.pair.content }
 
     /// All items of the image in this state. Access to the layers above those that the gate has was never checked.

@@ -80,6 +80,8 @@ struct ImageStates: Sequence {
     /// Whether an image has it. Items of listings count once `ImageTable.readListings` has returned.
     func has(_ shared: Shared) -> Bool { uses[shared] != nil }
 
+    func hasChains(_ image: Digest) -> Bool { listings[image]?.hasChains ?? false }
+
     /// The name of a chain's top layer. This searches all listings.
     func layer(ofChain chain: Digest) -> Digest? { listings.values.lazy.compactMap { $0.layer(ofChain: chain) }.first }
 

@@ -18,6 +18,13 @@ package struct ReusingPull: Sendable {
     /// The pulled manifest in each other repository that the pull may use. Nil stands for one that is not known.
     var images: [Reference?]
 
+    /// For a pull whose repository and port are known. `holder` is the manifest that the snapshot came with.
+    package init(chain: Digest, holder: Digest, image: Reference) {
+        self.chain = chain
+        source = image.byDigest(holder)
+        images = [image]
+    }
+
     /// - Parameter repositories: as in containerd's labels, which omit the port. On the source's host, its port is assumed.
     package init(chain: Digest, source: Reference, manifest: Digest, repositories: [String]) {
         self.chain = chain
@@ -86,7 +93,8 @@ final class ReusedLayers {
     private func incompleteBlobs(of pull: ReusingPull) async -> [BlobKey] {
         await table.readListings(dependencies)
         // Each snapshot of a native image shows all of its blobs.
-        let all: [Digest] = pull.source.digest.flatMap { table.states[$0]?.names } ?? []
+        let all: [Digest] =
+            pull.source.digest.flatMap { table.states.hasChains($0) ? nil : table.states[$0]?.names } ?? []
         let names: [Digest] = table.states.layer(ofChain: pull.chain).map { [$0] } ?? all
         return await dependencies.fetchQueue.incompleteLayers().filter { names.contains($0.blob) }
     }

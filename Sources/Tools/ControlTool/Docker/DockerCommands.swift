@@ -193,7 +193,7 @@ struct DockerPluginCommand: AsyncParsableCommand {
         let pulled = PulledImages(store.containerd, connection)
         let following = Task { try await PulledImages.repeating(pulled.reportNew, onFailure: PulledImages.complain) }
         defer { following.cancel() }
-        try await DockerPlugin.serve(pulled) { [self] names in
+        try await DockerPlugin.serve(pulled, SharedLayers(store.containerd, connection)) { [self] names in
             let images = try await store.images(names.map(ImageSelector.init))
             // The settings are read only now, so that an error in them does not stop Docker.
             let origins = try LayerOrigins(try connection.settings(), registry, for: images)

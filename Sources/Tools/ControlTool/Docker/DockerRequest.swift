@@ -1,15 +1,25 @@
+import FoundationEssentials
 import OCISpec
 import RegistryClient
 
 /// A request to Docker's API, as dockerd describes it to an authorization plugin. Pure.
 package struct DockerRequest: Decodable, Sendable {
-    private enum CodingKeys: String, CodingKey { case method = "RequestMethod", target = "RequestUri" }
+    private enum CodingKeys: String, CodingKey {
+        case method = "RequestMethod", target = "RequestUri", body = "RequestBody"
+    }
+
+    private struct Container: Decodable {
+        enum CodingKeys: String, CodingKey { case image = "Image" }
+
+        let image: String
+    }
 
     /// Limit of a description in bytes. It includes up to 4 MiB of the request's body in Base64.
     package static let maxBytes = 8 << 20
 
     private let method: String
     private let target: String
+    private let body: String?
 
     package init?(json: [UInt8]) {
         guard json.count <= Self.maxBytes, let request = try? OCIJSON.decode(Self.self, from: json) else { return nil }
@@ -37,6 +47,22 @@ package struct DockerRequest: Decodable, Sendable {
         guard let (source, action) = imageRoute, action == "tag" else { return [] }
         guard let old = try? Reference("docker://" + source) else { return [name] }
         return old.name == (try? Reference("docker://" + name))?.name ? [] : [name]
+    }
+
+    /// The image of `docker pull`. Without a tag, it pulls all tags.
+    package var pulledImage: String? {
+        guard method == "POST", path == ["images", "create"], let name = values("fromImage").first else { return nil }
+        guard let tag = values("tag").first else { return name }
+        let repository = String(name.prefix { $0 != "@" })
+        return tag.contains(":") ? "\(repository)@\(tag)" : Self.name(repository, tag: tag)
+    }
+
+    /// The image of the container that the request creates.
+    package var containerImage: String? {
+        guard method == "POST", path == ["containers", "create"], let json = Data(base64Encoded: body ?? "") else {
+            return nil
+        }
+        return try? OCIJSON.decode(Container.self, from: Array(json)).image
     }
 
     var startsContainer: Bool { method == "POST" && path.first == "containers" && path.last == "start" }
