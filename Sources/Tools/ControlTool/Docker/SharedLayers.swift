@@ -6,6 +6,7 @@ import HTTPTransfer
 import Integrity
 import OCISpec
 import RegistryClient
+import Settings
 
 /// Holds an image of Docker while chunkd completes the layers that it shares, if the node cannot read its repository:
 /// docs/internals/formats/snapshots.md, "Unreadable repositories".
