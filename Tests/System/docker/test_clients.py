@@ -51,7 +51,7 @@ def docker_with_data():
 
     def check():
         assert driver() == "overlay2" and docker("images", "-q", old.name) and "/kept" in docker("diff", "old")
-        assert host.configuration() == files
+        assert host.configuration() == files, host.configuration().items() ^ files.items()
 
     return check
 
@@ -197,6 +197,8 @@ def test_failures():
         with subprocess.Popen([*SETUP, "--yes"], stderr=subprocess.DEVNULL) as setup:
             rig.until(60, "the setup writes", path.exists)
             setup.kill()
+        # A kill during a write leaves such a file.
+        (UNITS / ".chunkd-1f.new").write_text("[Unit]")
         fails("undo first", *SETUP, "--yes")
         succeeds(*UNDO, "--yes")
         is_as_before()

@@ -73,6 +73,7 @@ struct DockerSwitch: Sendable {
     func undo() async throws {
         try await OwnThread.run {
             for (path, text) in try restorations().files { try Self.write(text, to: path) }
+            try removeDrafts()
             rmdir(EditedFile.directory(of: DockerUnits.dropInFile))
             try Self.systemctl("daemon-reload")
             // After an interrupted setup, systemd may not know these units.
@@ -84,6 +85,19 @@ struct DockerSwitch: Sendable {
             }
             try restartDocker()
             try Self.write(nil, to: DockerPlan.recordFile)
+        }
+    }
+
+    /// Removes the temporary files of `EditedFile`, which a killed setup leaves.
+    private func removeDrafts() throws {
+        let directories = Set(try plan.changes.map { EditedFile.directory(of: try EditedFile($0.path).path) })
+        for directory in directories {
+            let names: [String]? = tolerating("cannot look for temporary files", mayBeMissing: true) {
+                try Directory.names(Directory.resolved(directory))
+            }
+            for name in names ?? [] where name.hasPrefix(".chunkd-") && name.hasSuffix(".new") {
+                unlink("\(directory)/\(name)")
+            }
         }
     }
 
