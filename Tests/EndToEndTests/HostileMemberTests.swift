@@ -57,6 +57,12 @@ extension EndToEnd {
             #expect(isBelieved, "node 1 knows \(claims) of node 3's claims")
             // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
             try cluster.exec(1, "prefetch", image)
+            // Peers are chosen by their measured speed, so one download may not use node 3.
+            for _ in 0..<4 {
+                if try Wait.until(.seconds(3), { try result(cluster).asked.chunks > 0 }) { break }
+                try cluster.exec(1, "gc")
+                try cluster.exec(1, "prefetch", image)
+            }
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
             try pull(cluster, 1)
 
