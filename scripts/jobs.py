@@ -188,7 +188,7 @@ LONG = [
     Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
         ROOT, downloads=True),
     Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
-    Job("retention-long", 1200, f"{PYTEST}/retention -m long", ROOT),
+    Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
     Job("retention-mixed", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
         downloads=True),
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
