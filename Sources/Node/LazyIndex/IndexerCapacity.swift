@@ -28,7 +28,7 @@ package struct IndexerCapacity: Sendable {
 
     func admits(_ layer: IndexProtocol.Layer, besides running: [IndexProtocol.Layer]) -> Bool {
         let alike = running.filter { ($0.size <= Self.smallLayer) == (layer.size <= Self.smallLayer) }
-        let rings: UInt64 = UInt64(alike.filter { $0.size > backlog }.count) * min(backlog, LayerIntake.ringSize)
+        let rings = UInt64(alike.filter { $0.size > backlog }.count) * min(backlog, LayerIntake.ringSize)
         return alike.count < slots && alike.reduce(rings) { $0 + Self.memory(for: $1) } <= budget
     }
 
