@@ -61,8 +61,9 @@ final class ImageAdmin: Sendable {
                 try pulls.open(digest, files)
                 outbox.send(.image(reports.state(of: digest)), number: number)
             case .keepImages:
-                store.kept.replace(with: try StoreFiles.digests(in: files.first))
-                store.withheld.replace(with: files.count > 1 ? try StoreFiles.digests(in: files[1]) : [])
+                // An outdated list would let the next process remove a pinned image.
+                store.kept.replaceOrDelete(with: try StoreFiles.digests(in: files.first))
+                try store.withheld.replace(with: files.count > 1 ? StoreFiles.digests(in: files[1]) : [])
                 outbox.send(.done(), number: number)
             case .closeImage(let digest):
                 try mounts.unmount(digest)

@@ -8,9 +8,10 @@ final class ImageList: Sendable {
     private let path: String
     /// Nil unless chunkd has sent a list.
     private let images: Mutex<Set<Digest>?>
+    private let isSaved = Mutex(true)
 
-    init(_ directory: StoreDirectory, name: String) {
-        path = directory.root + "/" + name
+    init(path: String) {
+        self.path = path
         let stored: Set<Digest>? = tolerating("cannot read a list of images", mayBeMissing: true) { [path] in
             try StoreFiles.digests(in: File(path: path, flags: O_RDONLY | O_NOFOLLOW))
         }
@@ -20,11 +21,20 @@ final class ImageList: Sendable {
     /// Nil without a list.
     func contains(_ image: Digest) -> Bool? { images.withLock { $0?.contains(image) } }
 
-    func replace(with new: Set<Digest>) {
-        guard images.withLock({ exchange(&$0, with: new) }) != new else { return }
-        // An outdated list would let the next process remove a pinned image.
+    /// The new list applies even if this throws. The file then keeps the previous one, and the next call tries again.
+    func replace(with new: Set<Digest>) throws(StoreError) {
+        guard images.withLock({ exchange(&$0, with: new) }) != new || !isSaved.withLock({ $0 }) else { return }
+        isSaved.withLock { $0 = false }
         do throws(SystemError) { try Directory.replaceFile(path, new.flatMap { Array("\($0.hex)\n".utf8) }) } catch {
-            ToleratedErrors.note("cannot save a list of images", error)
+            throw StoreError(error, "cannot save a list of images")
+        }
+        isSaved.withLock { $0 = true }
+    }
+
+    /// For a list that is more dangerous outdated than missing.
+    func replaceOrDelete(with new: Set<Digest>) {
+        do throws(StoreError) { try replace(with: new) } catch {
+            ToleratedErrors.note("an outdated list of images is deleted", error)
             unlink(path)
         }
     }

@@ -33,8 +33,8 @@ struct Store {
         layers = LayerStore(directory: directory, trust: trust, blobs: blobs)
         images = ImageStore(records: records, index: index, blobs: blobs)
         pulls = PullStore(directory)
-        self.kept = ImageList(directory, name: "kept")
-        self.withheld = ImageList(directory, name: "withheld")
+        self.kept = ImageList(path: directory.root + "/kept")
+        self.withheld = ImageList(path: directory.root + "/withheld")
     }
 
     /// The number of images that chunkd knows, or more.
