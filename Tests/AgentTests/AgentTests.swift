@@ -287,6 +287,7 @@ import Testing
         let fixture = try AgentFixture()
         let image = try await image(fixture, "verify", compressed: true)
         try await fixture.run(fixture.onlyWhatIsRead) { agent in
+            #expect(try await agent.service.stat().scrub == nil, "a scrub could find the damage first")
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(fixture.gate, image, 0..<16)
             fixture.gate.rot(image.blob, 3)
@@ -299,7 +300,9 @@ import Testing
             await expect(fixture.gate, image, 3..<4)
             for chunk in [3, 7] { fixture.gate.rot(image.blob, chunk) }
             let fixed = try await agent.service.verify(VerifyRequest(reference: image.reference, repair: true)) { _ in }
-            #expect(fixed.badChunks == 2 && fixed.repairedChunks == 2 && fixed.absentChunks == 17)
+            #expect(fixed.badChunks == 2)
+            #expect(fixed.repairedChunks == 2)
+            #expect(fixed.absentChunks == 17)
             let after = try await agent.service.verify(VerifyRequest(reference: image.reference, repair: false)) { _ in
             }
             #expect(after.badChunks == 0)
