@@ -416,8 +416,9 @@ final class FakeGate: Sendable {
             state.counts.mismatches += 1
             return filled(.mismatch)
         }
+        // Unlike chunkgate, this counts duplicates, so that tests notice them.
         state.counts.fills += 1
-        state.blobs[Int(at.blob)].store(bytes, as: chunk)
+        if repair || state.blobs[Int(at.blob)].data[chunk] == nil { state.blobs[Int(at.blob)].store(bytes, as: chunk) }
         return filled(.resident)
     }
 
