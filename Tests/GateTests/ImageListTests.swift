@@ -6,6 +6,29 @@ import Testing
 @testable import Gate
 
 struct ImageListTests {
+    /// Nil stands for a file that cannot be opened.
+    @Test(arguments: [nil, "\0\0\0", String(repeating: "b", count: 64) + "\naaa"] as [String?])
+    func aDamagedListMayContainAnyImageUntilItIsReplaced(text: String?) throws {
+        let directory = try TemporaryDirectory()
+        defer { withExtendedLifetime(directory) {} }
+        let path = directory.path + "/list"
+        let image = try #require(Digest("sha256:" + String(repeating: "a", count: 64)))
+        #expect(ImageList(path: path).mayContain(image) == false)
+
+        if let text {
+            try StoreFiles.writeNew(path, Array(text.utf8))
+        } else {
+            try #require(symlink("absent", path) == 0)
+        }
+        let list = ImageList(path: path)
+        #expect(list.contains(image) == nil)
+        #expect(list.mayContain(image) == true)
+
+        try list.replace(with: [])
+        #expect(list.mayContain(image) == false)
+        #expect(ImageList(path: path).mayContain(image) == false)
+    }
+
     @Test func aFailedSaveIsReportedAndKeepsThePreviousList() throws {
         let directory = try TemporaryDirectory()
         defer { withExtendedLifetime(directory) {} }

@@ -80,8 +80,8 @@ final class PullCoordinator: Sendable {
 
     /// chunksnap then asks chunkd, as for an image that is not here.
     private func refuseWithheld(_ digest: Digest) throws(StoreError) {
-        guard images.store.withheld.contains(digest) == true else { return }
-        throw StoreError(.notFound, "image \(digest) is only retained", errno: ENOENT)
+        guard images.store.withheld.mayContain(digest) else { return }
+        throw StoreError(.notFound, "image \(digest) may be only retained", errno: ENOENT)
     }
 
     private func requireNative(_ digest: Digest) throws(StoreError) {

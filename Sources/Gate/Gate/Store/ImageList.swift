@@ -9,17 +9,23 @@ final class ImageList: Sendable {
     /// Nil unless chunkd has sent a list.
     private let images: Mutex<Set<Digest>?>
     private let isSaved = Mutex(true)
+    private let wasMissing: Bool
 
     init(path: String) {
         self.path = path
         let stored: Set<Digest>? = tolerating("cannot read a list of images", mayBeMissing: true) { [path] in
             try StoreFiles.digests(in: File(path: path, flags: O_RDONLY | O_NOFOLLOW))
         }
+        var status = stat()
+        wasMissing = lstat(path, &status) != 0 && errno == ENOENT
         images = Mutex(stored)
     }
 
     /// Nil without a list.
     func contains(_ image: Digest) -> Bool? { images.withLock { $0?.contains(image) } }
+
+    /// A missing file lists nothing. One that cannot be read may list any image, until it is replaced.
+    func mayContain(_ image: Digest) -> Bool { contains(image) ?? !wasMissing }
 
     /// The new list applies even if this throws. The file then keeps the previous one, and the next call tries again.
     func replace(with new: Set<Digest>) throws(StoreError) {

@@ -29,7 +29,11 @@ enum StoreFiles {
             throw StoreError(.limit, "a list of digests is missing or too long", errno: EINVAL)
         }
         let lines: [ArraySlice<UInt8>] = bytes.split(separator: 0x0A, maxSplits: 1 << 16)
-        return Set(lines.compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) })
+        let found: [Digest] = lines.compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) }
+        guard found.count == lines.count else {
+            throw StoreError(.digestMismatch, "a list of digests is damaged", errno: EINVAL)
+        }
+        return Set(found)
     }
 
     /// The path beside `path` whose name has a prefix.
