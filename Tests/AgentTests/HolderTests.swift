@@ -143,6 +143,29 @@ import Testing
         }
     }
 
+    @Test(arguments: ["withheld", "doubtful"])
+    func aDamagedListHidesIdleImagesWithoutMakingThemEvictable(list: String) async throws {
+        try await run(node: 0, isPrivate: true) { node in
+            try await prefetch(image, on: node)
+            #expect(await node.agent.images.table.possiblyRetained.isEmpty)
+        }
+        let file = URL(fileURLWithPath: origin.settings(without: []).stateDirectory + "/agent/\(list).json")
+        try Data("[".utf8).write(to: file)
+        for isLast in [false, true] {
+            try await run(node: 0, isPrivate: true) { node in
+                let table: ImageTable = node.agent.images.table
+                try #require(await Wait.eventually(.seconds(60)) { await table.isComplete })
+                await node.agent.images.evictor.kept.tell()
+                _ = try JSONDecoder().decode([Digest].self, from: Data(contentsOf: file))
+                #expect(await table.hides(image.manifest, from: "r.example/other") == true)
+                #expect(await table.retained.isEmpty)
+                guard isLast else { return }
+                try await read(0..<1, on: node)
+                #expect(await table.possiblyRetained.isEmpty)
+            }
+        }
+    }
+
     @Test func whatNoNodeHasIsNeverDownloaded() async throws {
         try await run(node: 0, budget: 64 << 20) { holder in
             try await run(node: 1) { worker in

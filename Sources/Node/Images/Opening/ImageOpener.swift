@@ -174,12 +174,14 @@ package struct ImageOpener {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
         let wasRetained: Bool = table.retained.contains(manifest.digest)
+        var endsDoubt: Bool = false
         if manifest.request.isRetention {
             if known == nil { table.retained.insert(manifest.digest) }
         } else if mount || name != nil || manifest.request.priority == .prefetch {
             let hidden: Set<BlobKey> = await kinds.access.hiddenBlobs(of: manifest)
             if !hidden.isEmpty { _ = try await challenge.check(manifest, only: hidden, isNew: false) }
             table.retained.remove(manifest.digest)
+            endsDoubt = table.doubtful?.remove(manifest.digest) != nil
         }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
@@ -187,7 +189,7 @@ package struct ImageOpener {
             await peers.join(manifest, isMounting: true)
             if manifest.request.isRetention, known == nil {
                 try await evictor.kept.withhold(manifest.digest)
-            } else if table.retained.contains(manifest.digest) != wasRetained {
+            } else if endsDoubt || table.retained.contains(manifest.digest) != wasRetained {
                 await evictor.kept.tell()
             }
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
@@ -233,6 +235,10 @@ package struct ImageOpener {
         } catch {
             lookup?.cancel()
             if wasRetained, !table.isMounted(manifest.digest), table.retained.insert(manifest.digest).inserted {
+                await evictor.kept.tell()
+            }
+            if endsDoubt, !table.isMounted(manifest.digest) {
+                _ = table.doubtful?.insert(manifest.digest)
                 await evictor.kept.tell()
             }
             if known?.isPartial == true { await restore(after: manifest) }

@@ -67,7 +67,7 @@ final class LayerAccess {
     func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil, to request: PullRequest) async -> Bool {
         if puller.layers.isObtained(pair, for: request.reference.name) { return true }
         await table.readListings(dependencies)
-        let hidden: Set<Digest> = table.retained.filter {
+        let hidden: Set<Digest> = table.possiblyRetained.filter {
             !request.isRetention && table.hides($0, from: request.reference.name)
         }
         return table.states.lists(.access(pair), besides: hidden)
@@ -77,7 +77,9 @@ final class LayerAccess {
     /// The blobs that a request would get only because the node retains a private image of another repository.
     /// `check` covers the tar layers of other manifests, and `FileAccess` the files of models.
     func hiddenBlobs(of manifest: ResolvedManifest) async -> Set<BlobKey> {
-        let hidden: Set<Digest> = table.retained.filter { table.hides($0, from: manifest.request.reference.name) }
+        let hidden: Set<Digest> = table.possiblyRetained.union([manifest.digest]).filter {
+            table.hides($0, from: manifest.request.reference.name)
+        }
         if hidden.isEmpty || manifest.isModel { return [] }
         if hidden.contains(manifest.digest) { return Set(manifest.keys) }
         guard case .chunkd(let image) = manifest.content else { return [] }

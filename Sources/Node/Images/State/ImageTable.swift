@@ -37,7 +37,12 @@ package final class ImageTable {
 
     var states = ImageStates()
     /// Whether it has all images of the gate.
-    var isComplete: Bool = false
+    var isComplete: Bool = false {
+        didSet { if isComplete, doubtful == nil { doubtful = Set(states.keys.filter { isIdle($0) }) } }
+    }
+    /// The images that a damaged list may have withheld. They are hidden like retained ones, but otherwise count as the
+    /// node's own. Nil stands for all, until the gate's images are known.
+    var doubtful: Set<Digest>? = []
     /// The images that this node has only as a holder.
     package internal(set) var retained: Set<Digest> = []
     /// The images of which it holds a share, including its own. They stay when containerd removes them.
@@ -45,9 +50,18 @@ package final class ImageTable {
     /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
     var inContainerd: Set<Digest> = []
 
-    /// Whether it is a private image that the node only retains, and for another repository.
+    var possiblyRetained: Set<Digest> { retained.union(doubtful ?? Set(states.keys)) }
+
+    /// Whether it is a private image that the node may only retain, and for another repository.
     func hides(_ digest: Digest, from repository: String) -> Bool {
-        retained.contains(digest) && states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
+        guard retained.contains(digest) || doubtful?.contains(digest) != false else { return false }
+        return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
+    }
+
+    /// Whether the gate has it whole and unmounted, like every image that is only retained.
+    func isIdle(_ digest: Digest) -> Bool {
+        guard let info: GateProtocol.ImageInfo = states[digest]?.info else { return false }
+        return !info.mounted && !info.isPartial
     }
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
