@@ -524,18 +524,20 @@ setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/contain
 
 # A killed pod is replaced by the standby agent, which gives way to the next pod.
 stands_by() {
-    local list=$root/usr/share/chunkd/agent-files
+    local list=$root/usr/share/chunkd/agent-files losses=/var/lib/chunkd/agent/losses
     on sh -c 'cd / && sha256sum usr/bin/chunkd $(ldd usr/bin/chunkd | grep -o "/[^ ]*" | sed "s|^/lib|/usr/lib|; s|^/||")' >"$list"
     install -D "$root/etc/pod.yaml" "$root/etc/chunkd/config.yaml"
     installs
     start_pod chunkgate-host supervise
     await on systemctl is-active chunkd-standby-monitor
     end_pod
+    on touch $losses
     await on sh -c 'chunkctl version | grep "chunkgate connected"'
     [ "$(on grep -cP '^(Uid:(\t64710){4}|CapBnd:\t0+)$' "/proc/$(on systemctl show -P MainPID chunkd-standby)/status")" = 2 ] ||
         fail "the standby agent has privileges"
     installs
     ! on systemctl is-active --quiet chunkd-standby || fail "the standby agent does not give way"
+    on rm $losses || fail "the standby agent has taken the pod's reports of losses"
     on systemctl start chunkd-standby
     removes
     rm -r "$list" "$root/etc/chunkd"

@@ -269,9 +269,10 @@ package final class AgentRuntime: Sendable {
             tasks.addTask { await self.maintain() }
             tasks.addTask { await self.preheater.run() }
             if let retention = images.retention { tasks.addTask { await retention.run() } }
-            tasks.addTask { await self.announceLosses() }
             tasks.addTask { await self.service.clusterStatus.recordHistory() }
             let pod = PodEnvironment()
+            // Events are kept in memory, and operators read those of the pod.
+            if !pod.isStandby { tasks.addTask { await self.announceLosses() } }
             if pod.isStandby { tasks.addTask { await self.keepCompletingImages() } }
             if pod.installation != nil, !gate.isAbsent { tasks.addTask { await self.keepSaving(self.settings) } }
             if let scrubber { tasks.addTask { await scrubber.run() } }
