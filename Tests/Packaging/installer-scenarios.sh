@@ -538,6 +538,15 @@ stands_by() {
     installs
     ! on systemctl is-active --quiet chunkd-standby || fail "the standby agent does not give way"
     on rm $losses || fail "the standby agent has taken the pod's reports of losses"
+
+    # A rollback installs a chunksnap without the command `standby`.
+    on systemctl start chunkd-standby
+    on sh -c 'cd /opt/chunkd/bin && cp /usr/bin/true earlier && mv earlier chunksnap'
+    await on sh -c '! systemctl is-active chunkd-standby chunkd-standby-monitor'
+    ! on find /opt/chunkd /etc/systemd/system -name '*standby*' | grep . || fail "a rollback leaves these files"
+    start_pod chunkgate-host supervise
+    await on systemctl is-active chunkd-standby-monitor
+    end_pod
     on systemctl start chunkd-standby
     removes
     rm -r "$list" "$root/etc/chunkd"
