@@ -112,7 +112,7 @@ final class AgentFixture: Sendable {
     var host: String { registry.host }
 
     /// What downloads chunks that no reader has asked for.
-    enum Download: CaseIterable { case hydration, readAhead, adaptiveReadAhead, scrub }
+    enum Download: CaseIterable { case hydration, readAhead, adaptiveReadAhead }
 
     /// For a test that counts chunks, bytes or requests.
     var onlyWhatIsRead: AgentSettings { settings(without: Download.allCases) }
@@ -132,7 +132,6 @@ final class AgentFixture: Sendable {
             case .hydration: settings.hydrate.enabled = false
             case .readAhead: settings.readAheadWindowMaxBytes = 0
             case .adaptiveReadAhead: settings.isReadAheadAdaptive = false
-            case .scrub: settings.scrub.enabled = false
             }
         }
         change(&settings)

@@ -287,7 +287,8 @@ import Testing
         let fixture = try AgentFixture()
         let image = try await image(fixture, "verify", compressed: true)
         try await fixture.run(fixture.onlyWhatIsRead) { agent in
-            #expect(try await agent.service.stat().scrub == nil, "a scrub could find the damage first")
+            // The first scrub could otherwise find the damage before `verify` does.
+            try await expectStat(agent) { $0.scrub?.lastPassSecondsAgo != nil }
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             await expect(fixture.gate, image, 0..<16)
             fixture.gate.rot(image.blob, 3)
