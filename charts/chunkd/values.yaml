@@ -93,7 +93,7 @@ containerd:
   # `restart`, `registryAccess` and `indexer.enabled`. See docs/install/kubernetes.md.
   defaultSnapshotter: false
   # -- Add a runtime handler that uses chunkd to containerd (1.7 or later) on each node, and create a RuntimeClass for
-  # it. This has limitations that `defaultSnapshotter` does not: see docs/install/kubernetes.md.
+  # it. This has limitations that `defaultSnapshotter` does not: see docs/install/runtime-class.md.
   register: false
   # -- Restart containerd when `register` changes its configuration; running containers are not affected. If false, you
   # must restart it yourself.
@@ -134,7 +134,7 @@ hub:
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
   # null, it is on with `containerd.defaultSnapshotter`, `csi.enabled` or `retain.size`. Requires `certificates.mode` `auto`, `issuer`,
-  # `certManager` or `generated`. With `containerd.registryAccess` or the latter two, the indexer stores the indexes
+  # `certManager` or `generated`. With `containerd.registryAccess`, `csi.enabled` or `retain.size`, the indexer stores the indexes
   # itself; otherwise it needs push credentials in `chunkd.registries`.
   enabled: null
   # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to
