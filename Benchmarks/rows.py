@@ -242,13 +242,13 @@ def failed_pulls(row: Row) -> Row:
 # By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
 MAIN_TABLES = {
     "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, *WARM]),
-    "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "models": ("chunkd", "`hf download`", MODELS),
     "costs": ("chunkd", "overlayfs", COSTS),
 }
 # The same for docs/reference/results.md.
 FURTHER_TABLES = {
     "engines": ("`loop`", "`fanotify`", [LOOP]),
+    "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "overlayfs", FLEET),
     "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),
     "retention": ("chunkd", "containerd alone", RETENTION),
