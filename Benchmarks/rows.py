@@ -91,6 +91,7 @@ class CloudCase:
         name = self.section(engine)
         return [
             Row("First node", name, "first"),
+            Row("A neighbor's fsync during that start, p99", name, "first", "fsync_p99_seconds", MILLISECONDS),
             Row("Until the index exists", name, "index"),
             Row("Second node", name, "second"),
             Row("Until it has every chunk", name, "resident"),
