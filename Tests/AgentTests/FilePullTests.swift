@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkCore
 import Concurrency
 import Fetching
@@ -7,6 +8,7 @@ import LinuxSystem
 import OCISpec
 import PeerNetwork
 import RegistryClient
+import Telemetry
 import TestSupport
 import Testing
 
@@ -93,6 +95,7 @@ import Testing
             try await Self.pull(jobs, from: image.repository, on: nodes[1])
             #expect(nodes[1].bytes(from: origin) == jobs.reduce(0) { $0 + $1.file.size })
             #expect((1000..<9000).contains(nodes[1].bytes(from: "peer")), "only the first eight files may ask it")
+            #expect(nodes[1].metrics.mismatches.value > 0)
         }
     }
 

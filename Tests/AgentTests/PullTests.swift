@@ -195,6 +195,7 @@ import Testing
             await #expect(throws: AgentError.self) { try await nodes[1].pull(image) }
             #expect(!nodes[1].gate.isWriting)
             #expect(nodes[1].bytes(from: "peer") == LayerPieces.size)
+            #expect(nodes[0].metrics.mismatches.value == 0 && nodes[1].metrics.mismatches.value > 0)
             for place in [0, 5_000_000] { try data.writeAll([image.blobs[1][place]], at: UInt64(place)) }
             try await nodes[1].pull(image)
             #expect(nodes[1].metrics.fetchErrors["peer", "wrong_bytes"].value == 0)

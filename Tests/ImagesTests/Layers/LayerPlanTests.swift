@@ -92,6 +92,14 @@ import Testing
         for (error, failure) in table { #expect(LayerPuller.failure(error, hasPiecesFromPeers: true) == failure) }
     }
 
+    @Test func anIntactLayerThatIsRejectedRaisesNoAlert() {
+        #expect(LayerPuller.isCorruption(AgentError(.gateRefused, "", errno: EIO)))
+        #expect(!LayerPuller.isCorruption(LayerPuller.TooLong()))
+        for errno in [EINVAL, EFBIG, ENOSPC] {
+            #expect(!LayerPuller.isCorruption(AgentError(.gateRefused, "", errno: errno)))
+        }
+    }
+
     @Test func explainSaysWhyAFileIsDownloaded() {
         let table: [(isDuplicate: Bool, isStreamed: Bool, reason: LayerPlan.Reason)] = [
             (false, false, .unindexedFile), (false, true, .streamed), (true, true, .otherAccess),

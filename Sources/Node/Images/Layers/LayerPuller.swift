@@ -12,6 +12,7 @@ import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
+import Telemetry
 import Zstandard
 
 /// What a pull can use besides the registry.
@@ -219,6 +220,7 @@ package struct LayerPuller: Sendable {
                     }
                     return
                 } catch {
+                    if Self.isCorruption(error) { noteCorrupt(download, error) }
                     switch plan.step(after: Self.failure(error, hasPiecesFromPeers: table.isFromPeers)) {
                     case .nextRoute: first = first ?? error
                     case .restart: break
@@ -252,6 +254,27 @@ package struct LayerPuller: Sendable {
         case let error as AgentError: error.code == .gateRefused && [EINVAL, EIO, EFBIG, EBADMSG].contains(error.errno)
         default: LayerDecoder.isDamage(error)
         }
+    }
+
+    /// Unlike `isOfBytes`, this excludes intact layers that are unsupported or exceed a limit.
+    static func isCorruption(_ error: any Error) -> Bool {
+        switch error {
+        case is WrongStart: true
+        case let error as LayerError: error.code == .invalidArchive
+        case let error as AgentError: error.refusal == .inputOutput
+        default: LayerDecoder.isDamage(error)
+        }
+    }
+
+    /// A download is verified as a whole, so it counts as one corrupt chunk.
+    func noteCorrupt(_ download: PieceDownload, _ error: any Error) {
+        metrics.mismatches.increment()
+        logger?.error(
+            "corrupt data in a download: discarded",
+            metadata: [
+                "blob": "\(download.table.blob.digest)", "repository": "\(download.source.origin.name)",
+                "piecesFromPeers": "\(download.table.isFromPeers)", "error": "\(error)",
+            ])
     }
 
     /// A download that is awaited and has far to go loses its draft when the layer's index appears.

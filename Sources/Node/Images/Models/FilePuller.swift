@@ -191,6 +191,7 @@ final class FilePuller: Sendable {
             let isResumed: Bool = try draft.size() > 0
             guard let mismatch = try await attempt(pieces, draft) else { return }
             // What an earlier download has left may be wrong, which is no fault of this one's sources.
+            if !isResumed { layers.noteCorrupt(pieces.download, mismatch) }
             guard await isResumed ? true : pieces.download.noteDigestMismatch() else {
                 throw RegistryError(
                     .digestMismatch,
