@@ -35,6 +35,7 @@ struct ImageIndexTests {
         let work = try await Work()
         let plain = try await ChunkctlRun.run("image", "inspect", work.image, "--plain-http")
         #expect(plain.status == 0 && plain.output.contains("lazy index:  none"), "\(plain.output)\(plain.errors)")
+        #expect(plain.output.contains("a cluster's indexer may have its own"))
         let made = try await ChunkctlRun.run(["image", "index", work.image, "--plain-http"] + work.signing)
         #expect(made.status == 0, "\(made.errors)")
 

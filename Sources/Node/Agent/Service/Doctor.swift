@@ -34,7 +34,7 @@ struct Doctor {
         let snapshot = await fetchQueue.snapshot()
         checks.append(
             snapshot.quarantined.isEmpty
-                ? DoctorCheck(name: "sources", status: .ok, found: "no source sent corrupt data")
+                ? DoctorCheck(name: "sources", status: .ok, found: "no blob is quarantined")
                 : DoctorCheck(
                     name: "sources", status: .fail,
                     found: "corrupt data for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",

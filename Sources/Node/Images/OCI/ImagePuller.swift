@@ -136,7 +136,10 @@ struct ImagePuller {
         dependencies.metrics.layers["pulled"].increment(by: UInt64(whole.count))
         dependencies.logger.info(
             "layers pulled",
-            metadata: ["manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)"])
+            metadata: [
+                "manifest": "\(manifest.digest)", "layers": "\(missing.count)", "bytes": "\(total)",
+                "turnedLazy": "\(missing.count - whole.count)",
+            ])
         // A model is offered once it is open, since its files are uploaded from the gate.
         if !pulled.isModel { await offerToIndexer(pulled) }
         return pulled

@@ -166,7 +166,7 @@ package struct ImageResolver {
         guard let digest, table.states[digest] != nil else {
             throw AgentError(
                 .notFound,
-                "image \(text) is not on this node, or containerd unpacked it before chunkd ran: "
+                "image \(text) is not on this node, is still being pulled, or was unpacked before chunkd ran: "
                     + "chunkctl images lists chunkd's images")
         }
         return digest

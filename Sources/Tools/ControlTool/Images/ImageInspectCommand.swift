@@ -129,7 +129,8 @@ struct ImageInspectCommand: AsyncParsableCommand {
         // Only the cluster's indexer has indexes of Hub models, and only nodes can ask it.
         if image.model?.commit != nil, image.lazyIndex == nil { return data }
         guard let index = image.lazyIndex else {
-            return data + [("lazy index", "none; chunkctl image index creates one")]
+            let advice: String = "chunkctl image index creates one, and a cluster's indexer may have its own"
+            return data + [("lazy index", "none in the registry; \(advice)")]
         }
         let trust =
             switch index.isTrusted {
