@@ -152,7 +152,7 @@ TEST = [
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
-KUBERNETES |= {"models": 400, "neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "relabeled": 300}
+KUBERNETES |= {"neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "relabeled": 300}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -210,6 +210,7 @@ LONG = [
     Job("installer-storage", 350,
         f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk separates clones "
         "awaits_copies heals_host", ROOT),
+    Job("kubernetes-models", 400, "cluster/kubernetes/test models", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
     *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
     *(
