@@ -42,4 +42,12 @@ import Testing
         layers.note(stored[2])
         #expect(layers.unreleased(among: stored) == Array(stored[1...]))
     }
+
+    @Test func aRemovedLayerIsForgotten() throws {
+        let stored = try "ab".map(digest)
+        let layers = NewLayers()
+        layers.release(stored)
+        layers.noteRemoved([stored[0]])
+        #expect(layers.unreleased(among: stored) == [stored[0]])
+    }
 }

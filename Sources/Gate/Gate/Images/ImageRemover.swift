@@ -61,6 +61,7 @@ struct ImageRemover {
     /// Removes those of these blobs and layers that no image names. Returns the bytes freed.
     func removeUnneeded(among parts: ImageIndex.Parts) -> UInt64 {
         newLayers.release(parts.layers)
+        defer { newLayers.noteRemoved(parts.layers.filter { !Directory.exists(store.directory.layer($0).path) }) }
         // A torn image would keep all blobs. The full search also reports an index that cannot be read.
         guard (try? store.index.read(\.unreadable.isEmpty)) == true else { return removeUnneeded() }
         do throws(StoreError) { return try release(try store.removeUnnamed(parts, kept: spared)) } catch {
@@ -147,6 +148,8 @@ final class NewLayers: Sendable {
     func release(_ unneeded: [Digest]) {
         released.withLock { $0.formUnion(Set(unneeded).subtracting(spared(at: .now))) }
     }
+
+    func noteRemoved(_ gone: [Digest]) { released.withLock { $0.subtract(gone) } }
 
     /// Those of all stored layers that may belong to a download. Released layers that are gone are forgotten.
     func unreleased(among stored: [Digest]) -> [Digest] {
