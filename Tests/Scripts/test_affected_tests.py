@@ -35,5 +35,12 @@ class AffectedTests(unittest.TestCase):
     def test_a_module_without_such_tests_selects_those_that_import_it(self):
         self.assertIn("AgentTests", chosen("Sources/Node/AgentTelemetry/Deep/File.swift"))
 
+    def test_a_c_module_selects_the_tests_of_the_modules_that_use_it(self):
+        self.assertIn("IntegrityTests", chosen("Sources/C/CHashLanes/file.c"))
+        self.assertLessEqual({"PKITests", "PeerNetworkTests"}, chosen("Sources/C/CTLS/include/file.h"))
+
+    def test_an_absolute_path_selects_the_same_tests(self):
+        self.assertEqual(chosen(TOP / "Sources/Core/ChunkCore/Version.swift"), ALWAYS | {"ChunkCoreTests"})
+
     def test_a_changed_test_runs_unless_it_needs_root(self):
         self.assertEqual(chosen("Tests/MirrorTests/A.swift", "Tests/KernelTests/A.swift"), ALWAYS | {"MirrorTests"})
