@@ -57,6 +57,8 @@ SLOW_SCENARIOS = {
         "test_lazy.py::test_lazy_hydration",  # chaos
     ],
 }
+# `make test` runs these, and the long tier the rest of the file.
+FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_connections}"
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
@@ -134,7 +136,7 @@ TEST = [
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("retention", 40, f"{PYTEST}/retention", ROOT),
-    Job("peers", 30, f"{PYTEST}/test_peers.py::test_{{late_certificate,forgotten_connections}}", ROOT),
+    Job("peers", 30, f"scripts/pytest {FAST_PEERS}", ROOT),
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
     Job("readme", 60, f"{PYTEST}/readme", ROOT),
@@ -182,7 +184,7 @@ LONG = [
     *from_releases("layers-upgrade", PYTEST + '/layers/test_upgrade.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("model-loaders", 260, f"{PYTEST}/models -m long", ROOT, downloads=True),
     Job("hub-histories-long", 1000, f"{PYTEST}/hub_histories -m long --seconds 900", FANOTIFY, downloads=True),
-    Job("peers", 150, f"{PYTEST}/test_peers.py", ROOT),
+    Job("peers", 150, f"{PYTEST}/test_peers.py --deselect={FAST_PEERS}", ROOT),
     Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
         ROOT, downloads=True),
     Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
