@@ -85,8 +85,9 @@ extension EndToEnd {
         @Test("a miss is one trace over the nodes it went through, with what each of them did")
         func traces() throws {
             // There is no read-ahead, so a reader waits for every chunk. The file has fifteen segments. Node 2 is the
-            // top of all of them for only 1 file in 32,768, and each run has another file.
-            let cluster = try Cluster(nodes: 2, without: [.readAhead])
+            // top of all of them for only 1 file in 32,768, and each run has another file. With hydration, node 1
+            // could have every chunk before node 2 asks.
+            let cluster = try Cluster(nodes: 2, without: [.readAhead, .hydration])
             let image = try cluster.build(megabytes: 120)
             // Node 1 is there and reads nothing: it fetches what the rendezvous leaves to it when node 2 asks.
             try cluster.mount(1, image)
