@@ -77,6 +77,14 @@ struct LedgerAuditTests {
         }
     }
 
+    @Test("a restart of chunkgate neither ends the audit nor lets foreign files pass", arguments: 0..<4)
+    func gateRestarts(afterRequests count: Int) async throws {
+        let ledger = try await use(Backup(), 1)
+        var other = try await use(Backup(), 2)
+        other.gate.outages = Array(repeating: false, count: count) + [true, true, true]
+        try await boot(ledger: ledger, gate: other) { rig throws in #expect(try await names(rig).isEmpty) }
+    }
+
     @Test("a layer that was copied while containerd unpacked it is dropped")
     func unfinishedLayer() async throws {
         let early: Backup = try await boot(ledger: Backup(), gate: Backup()) { rig in

@@ -41,6 +41,8 @@ final class ScriptedHost: SnapshotHost {
         /// No registry says what an image is.
         var isUndecided = false
         var failure: SnapshotError?
+        /// For each of the next requests, whether chunkgate is away.
+        var outages: [Bool] = []
         /// Fails requests for images alone.
         var takeFailure: SnapshotError?
         /// Directories that are still mounted.
@@ -54,6 +56,7 @@ final class ScriptedHost: SnapshotHost {
 
     func attempt<Value>(_ body: (inout sending State) -> sending Value) throws(SnapshotError) -> Value {
         if let failure = state.withLock({ $0.failure }) { throw failure }
+        if state.withLock({ !$0.outages.isEmpty && $0.outages.removeFirst() }) { throw GateLink.unavailable }
         return state.withLock(body)
     }
 

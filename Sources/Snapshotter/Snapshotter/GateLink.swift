@@ -80,7 +80,7 @@ final class GateLink: Sendable {
         return try result.get()
     }
 
-    private static let unavailable = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
+    static let unavailable = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
 
     /// Not nil if the gate keeps an image mounted for this connection, so that it need not be asked again.
     func held(_ image: Digest) -> Held? { state.withLock { $0.held[image] } }

@@ -22,7 +22,7 @@ struct LedgerAudit {
     func run() async throws {
         let all: [SnapshotRecord] = try await records()
         let present: Set<UInt64>
-        do { present = Set(try await host.directories()) } catch {
+        do { present = Set(try await awaitDirectories()) } catch {
             guard all.isEmpty else { throw error }
             return
         }
@@ -51,6 +51,16 @@ struct LedgerAudit {
         }
     }
 
+    /// Waits for as long as chunkgate is away.
+    private func awaitDirectories() async throws -> [UInt64] {
+        while true {
+            do throws(SnapshotError) { return try await host.directories() } catch {
+                guard error == GateLink.unavailable else { throw error }
+            }
+            try await Task.sleep(for: .milliseconds(100))
+        }
+    }
+
     private func isIntact(_ chain: [SnapshotRecord], isPresent: Bool, seal: UInt64?) async -> Bool {
         let record: SnapshotRecord = chain[0]
         if record.nativeImage != nil { return true }
@@ -69,6 +79,9 @@ struct LedgerAudit {
                 if error.code == .exists { return false }
                 if error.code == .notFound { return record.isLayer }
                 logger.warning("a snapshot was not checked", metadata: ["key": "\(record.name)", "error": "\(error)"])
+                if error == GateLink.unavailable {
+                    _ = await tolerating("cannot list the snapshots") { try await awaitDirectories() }
+                }
             }
         }
         // An error of the disk may pass, and fails mounts while it lasts.
