@@ -24,7 +24,7 @@ from rig.hub_cluster import HOST, SERVICE_PORT, Cluster, prepare
 from rig.stand_ins.hub import Hub
 
 from .comparison import differences
-from .steps import CLIENTS, LONG_CLIENTS, Fetch, Generator, History
+from .steps import CLIENTS, LONG_CLIENTS, Client, Fetch, Generator, History
 from .worlds import Material, Programs, ServiceWorld, World
 
 SHRINK_SECONDS = 120
@@ -32,10 +32,12 @@ ROW = 30_000
 
 
 class Bench(contextlib.ExitStack):
+    # Shared, since the stand-in reads each published path only once in a process.
+    runs = itertools.count()
+
     def __init__(self, tools: Path) -> None:
         super().__init__()
         self.tools, self.directory = tools, Path(rig.WORK, "histories")
-        self.runs = itertools.count()
         # By client: the fetches that nothing should keep from working, and the errors that they had without chunkd.
         self.plain: dict[str, list[str]] = collections.defaultdict(list)
         self.fetches = self.successes = 0
@@ -98,6 +100,17 @@ class Bench(contextlib.ExitStack):
         for log in self.cluster.directory.glob("n[0-9]/*.log"):
             shutil.copyfile(log, directory / f"{log.parent.name}-{log.name}")
         return directory
+
+
+def test_histories_are_independent() -> None:
+    """A node that has used a mirror would ask twice for a small file."""
+    fetches = tuple(Fetch(Client("curl"), node, has_token=True) for node in (1, 2))
+    with Bench(prepare("venv")) as bench:
+        bench.start()
+        for is_large, hub in ((True, "mirror"), (False, "")):
+            found = bench.compare(History(100_000, is_large, "private", hub, fetches))
+            assert not found, found
+        assert bench.successes == 4, bench.plain
 
 
 @pytest.mark.parametrize("is_long", [pytest.param(False, id="files"), pytest.param(True, id="datasets", marks=pytest.mark.long)])

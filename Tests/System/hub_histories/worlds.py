@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import http.client
 import json
 import os
 import re
@@ -213,10 +214,26 @@ class ServiceWorld(World):
     def run(self, history: History, material: Material) -> list[Outcome]:
         for node in self.cluster.nodes:
             node.clear()
+        if not self.hub.options.redirect:
+            self.forget_mirror()
         outcomes = super().run(history, material)
         if strays := [entry for entry in list(self.hub.log) if "chunkd" not in (entry["agent"] or "")]:
             raise rig.Failed(f"a client has gone past its endpoint: {strays[0]}")
         return outcomes
+
+    def forget_mirror(self) -> None:
+        """An agent treats its endpoint as a mirror until that redirects for a large file. No history may inherit this."""
+        directory = self.directory / "redirected"
+        directory.mkdir(parents=True, exist_ok=True)
+        (directory / "large.bin").write_bytes(b"in LFS")
+        self.hub.options = Options()
+        self.hub.commit("test/redirected", directory)
+        for node in self.cluster.nodes:
+            with (network_namespace(f"chunkd-n{node.number}"),
+                  contextlib.closing(http.client.HTTPConnection("127.0.0.1", SERVICE_PORT, timeout=TIMEOUT)) as connection):
+                connection.request("HEAD", "/test/redirected/resolve/main/large.bin")
+                if (status := connection.getresponse().status) != 307:
+                    raise rig.Failed(f"node {node.number} answers for a large file with status {status}")
 
     def endpoint(self, valve: Valve, node: int) -> str:
         return "http://" + valve.forward(lambda: self.connect(node))
