@@ -20,7 +20,7 @@ from pathlib import Path
 import harness
 import pytest
 import rig
-from rig.hub_cluster import HOST, SERVICE_PORT, Cluster, prepare
+from rig.hub_cluster import HOST, SERVICE_PORT, TIMEOUT, Cluster, prepare
 from rig.stand_ins.hub import Hub
 
 from .comparison import differences
@@ -55,7 +55,6 @@ class Bench(contextlib.ExitStack):
         material = Material(f"test/h{run}", "rows.bin" if history.is_large else "rows.txt", [], [])
         events = [event for step in history.steps for event in (step.meanwhile if isinstance(step, Fetch) else [step])]
         for version in range(1 + sum(getattr(event, "name", "") == "move" for event in events)):
-            # A stored copy is recognized by its size.
             size = history.size + 8192 * version
             content = bytearray(base64.b64encode(random.Random(f"{rig.SEED} {run} {version}").randbytes(size * 3 // 4 + 3))[:size])
             content[ROW::ROW] = b"\n" * len(content[ROW::ROW])
@@ -110,6 +109,8 @@ def test_histories_are_independent() -> None:
         for is_large, hub in ((True, "mirror"), (False, "")):
             found = bench.compare(History(100_000, is_large, "private", hub, fetches))
             assert not found, found
+            if is_large:
+                rig.until(TIMEOUT, "a copy that a history could damage", lambda: bench.worlds[1].copies(1))
         assert bench.successes == 4, bench.plain
 
 

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import hashlib
 import http.client
 import json
 import os
@@ -257,7 +258,16 @@ class ServiceWorld(World):
         valve.cut()
 
     def copies(self, node: int) -> list[Path]:
-        return self.cluster.nodes[node - 1].blobs(len(self.material.versions[self.version]))
+        """A late download of an earlier history may have left another file of the same size."""
+        content = self.material.versions[self.version]
+        # docs/internals/formats: "File layers" in models.md, and map.md
+        name = hashlib.sha256(b"chunkd file 1\0" + hashlib.sha256(content).digest() + len(content).to_bytes(8, "little")).digest()
+        found = []
+        for path in self.cluster.nodes[node - 1].blobs(len(content)):
+            with contextlib.suppress(FileNotFoundError):
+                if name in path.with_name("map").read_bytes():
+                    found.append(path)
+        return found
 
     def happen(self, event: Event) -> None:
         node = self.cluster.nodes[event.node - 1]
