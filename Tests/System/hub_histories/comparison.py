@@ -1,12 +1,15 @@
 """Compares what clients get with and without chunkd. docs/use/limits.md names the allowed differences."""
 
+import re
 from collections.abc import Iterator
 
 from .steps import Fetch, History
-from .worlds import Outcome
+from .worlds import Call, Outcome
 
 # hf_transfer gives up if its first request breaks, or more than three at once. Timing decides which are open at a pause.
 NOT_RETRIED = ("Error while downloading: error sending request", "too many failures in parallel")
+# docs/internals/formats/hub.md, "Keep-alive bytes"
+KEEP_ALIVE_BYTES, KEEP_ALIVE_SECONDS = 1024, 3
 
 
 def is_view(fetch: Fetch, output: bytes, content: bytes) -> bool:
@@ -29,7 +32,20 @@ def as_corrupted(content: bytes) -> bytes:
 
 def describe(outcome: Outcome) -> str:
     head = outcome.output.partition(b"\n")[0].decode() + ", " if outcome.fetch.client.function == "curl_range" else ""
-    return outcome.error or f"{head}{len(outcome.output)} bytes"
+    result = outcome.error or f"{head}{len(outcome.output)} bytes"
+    return f"{result}; {len(outcome.hub_calls)} calls to the Hub" + "".join(
+        f"\n        {call.time - outcome.hub_calls[0].time:.1f} s: {call.method} {call.path} {call.range}" for call in outcome.hub_calls)
+
+
+def keep_alives(calls: tuple[Call, ...]) -> int:
+    """How many of these read a few bytes for a waiting client. Each needs a full pause, and so does its repetition."""
+    found: list[tuple[str, str]] = []
+    for call in calls:
+        ends, key = re.fullmatch(r"bytes=(\d+)-(\d+)", call.range), (call.path, call.range)
+        if ends and int(ends[2]) - int(ends[1]) < KEEP_ALIVE_BYTES and (
+                call.time - calls[0].time >= KEEP_ALIVE_SECONDS * (1 + found.count(key))):
+            found.append(key)
+    return len(found)
 
 
 def differences(history: History, versions: list[bytes], alone: list[Outcome], served: list[Outcome]) -> Iterator[tuple[str, str]]:
@@ -38,8 +54,7 @@ def differences(history: History, versions: list[bytes], alone: list[Outcome], s
     for expected, found in zip(alone, served, strict=True):
         fetch, has_been_corrupt = found.fetch, has_been_corrupt or found.fetch.origin == "corrupt"
         for kind in faults(history, versions[found.first_version:found.last_version + 1], expected, found, has_been_corrupt):
-            yield f"{fetch.client} {kind}", (f"without chunkd: {describe(expected)}; {expected.hub_calls} calls to the Hub\n"
-                                             f"    with chunkd: {describe(found)}; {found.hub_calls} calls to the Hub")
+            yield f"{fetch.client} {kind}", f"without chunkd: {describe(expected)}\n    with chunkd: {describe(found)}"
 
 
 def faults(history: History, versions: list[bytes], expected: Outcome, found: Outcome, has_been_corrupt: bool) -> Iterator[str]:
@@ -70,6 +85,8 @@ def faults(history: History, versions: list[bytes], expected: Outcome, found: Ou
         yield "gets another answer"
     # mirror-pieces
     is_plain = history.hub != "mirror" and not (has_been_corrupt or expected.error or fetch.origin == "throttled")
+    # slow-small-file. A large file's keep-alive bytes come from the CDN.
+    calls = len(found.hub_calls) - (0 if history.is_large else keep_alives(found.hub_calls))
     # How often an interrupted client asks again depends on timing. So does the number of aria2's connections.
-    if is_plain and found.is_alone and fetch.client.function != "aria2" and found.hub_calls > expected.hub_calls:
+    if is_plain and found.is_alone and fetch.client.function != "aria2" and calls > len(expected.hub_calls):
         yield "costs more of the rate limit"

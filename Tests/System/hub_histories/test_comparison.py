@@ -1,10 +1,10 @@
-"""Checks that the comparison excuses no more than what also happens without chunkd."""
+"""Checks that the comparison excuses no more than the allowed differences, and what also happens without chunkd."""
 
 import pytest
 
 from .comparison import faults
 from .steps import Client, Event, Fetch, History
-from .worlds import Outcome
+from .worlds import Call, Outcome
 
 
 @pytest.mark.parametrize(("client", "event", "error", "kinds"), [
@@ -20,3 +20,21 @@ def test_only_aria2_may_refuse_a_moved_branch(client: str, event: str, error: st
     found = Outcome(fetch, 0, may_read=True, is_alone=False, has_paused=True, output=b"mixed", error=error)
     history = History(3, is_large=True, access="public", hub="", steps=(fetch,))
     assert list(faults(history, [b"old", b"newer"], expected, found, has_been_corrupt=False)) == kinds
+
+
+@pytest.mark.parametrize(("is_large", "wanted", "times", "is_allowed"), [
+    (False, "bytes=0-1023", [3], True),
+    (False, "bytes=0-1023", [3, 6], True),
+    (False, "bytes=0-1023", [2.9], False),
+    (False, "bytes=0-1023", [3, 4], False),
+    (False, "bytes=0-1024", [3], False),
+    (False, "", [3], False),
+    (True, "bytes=0-1023", [3], False),
+])
+def test_only_keep_alive_bytes_may_cost_a_call(is_large: bool, wanted: str, times: list[float], is_allowed: bool) -> None:
+    fetch, first = Fetch(Client("curl")), Call("GET", "/file", "", 0)
+    expected, found = (Outcome(fetch, 0, may_read=True, is_alone=True, output=b"old", hub_calls=(first, *further))
+                       for further in ([], [Call("GET", "/file", wanted, time) for time in times]))
+    history = History(3, is_large, access="public", hub="", steps=(fetch,))
+    kinds = list(faults(history, [b"old"], expected, found, has_been_corrupt=False))
+    assert kinds == ([] if is_allowed else ["costs more of the rate limit"]), kinds

@@ -52,6 +52,16 @@ class Programs(contextlib.ExitStack):
                                                    env=self.environment | variables, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
 
 
+@dataclasses.dataclass(frozen=True)
+class Call:
+    """A request that counts against the Hub's rate limit."""
+
+    method: str
+    path: str
+    range: str
+    time: float
+
+
 @dataclasses.dataclass
 class Outcome:
     """What a fetch has given, and under which circumstances."""
@@ -63,7 +73,7 @@ class Outcome:
     last_version: int = 0
     error: str = ""
     output: bytes = b""
-    hub_calls: int = 0
+    hub_calls: tuple[Call, ...] = ()
     has_paused: bool = False
     is_left_damaged: bool = False
 
@@ -119,10 +129,11 @@ class World:
     def is_damaged(self, node: int) -> bool:
         return False
 
-    def hub_calls(self) -> int:
+    def hub_calls(self) -> tuple[Call, ...]:
         """A node may still be downloading the file of an earlier history."""
         others = re.compile(f"/test/(?!{self.material.repository.partition('/')[2]}\\b)")
-        return sum(entry["kind"] != "cdn" and not others.search(entry["path"]) for entry in list(self.hub.log))
+        return tuple(Call(entry["method"], entry["path"], entry["range"] or "", entry["time"])
+                     for entry in list(self.hub.log) if entry["kind"] != "cdn" and not others.search(entry["path"]))
 
     def set_origin(self, fetch: Fetch | None) -> None:
         origin, options = fetch.origin if fetch else "", self.hub.options
@@ -137,7 +148,7 @@ class World:
         directory = self.directory / self.material.repository / str(len(self.outcomes))
         directory.mkdir(parents=True)
         self.outcomes.append(outcome)
-        result, calls, was_damaged = directory / "result", self.hub_calls(), (fetch.node, self.version) in self.damaged
+        result, calls, was_damaged = directory / "result", len(self.hub_calls()), (fetch.node, self.version) in self.damaged
         self.set_origin(fetch)
         with Valve(fetch.pause) as valve:
             job = {"function": fetch.client.function, "directory": str(directory), "endpoint": self.endpoint(valve, fetch.node),
@@ -160,7 +171,7 @@ class World:
                 self.set_origin(None)
         outcome.error = result.read_text() if result.exists() else "it does not end"
         outcome.output = b"" if outcome.error else (directory / "output").read_bytes()
-        outcome.last_version, outcome.hub_calls = self.version, self.hub_calls() - calls
+        outcome.last_version, outcome.hub_calls = self.version, self.hub_calls()[calls:]
         if was_damaged and not (outcome.error or fetch.client.reads_part or fetch.meanwhile or fetch.origin):
             outcome.is_left_damaged = self.is_damaged(fetch.node)
 
