@@ -8,7 +8,7 @@ from .worlds import Call, Outcome
 
 # hf_transfer gives up if its first request breaks, or more than three at once. Timing decides which are open at a pause.
 NOT_RETRIED = ("Error while downloading: error sending request", "too many failures in parallel")
-# docs/internals/formats/hub.md, "Keep-alive bytes"
+# docs/internals/formats/hub.md, "Bodies"
 KEEP_ALIVE_BYTES, KEEP_ALIVE_SECONDS = 1024, 3
 
 
