@@ -116,6 +116,7 @@ arm64: deps-arm64 ## cross-build programs for try-arm64, with Debian's Swift (ro
 	@scripts/cross-build $(PROGRAMS)
 
 try-arm64: release arm64 deps-test ## read images from this machine on emulated arm64 nodes with pages of 4 and 16 KiB (root)
+	@cluster/kubernetes/programs arm64-guest >/dev/null
 	@for size in 4 16; do scripts/contained --isolate 1500 Tests/Chaos/arm64/run $$size; done
 
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
