@@ -33,7 +33,7 @@ class Job:
     # For bash, at the top of the repository. Exit status 77 means that something had to be skipped.
     command: str
     needs: Needs = Needs.NOTHING
-    # Keeps the machine's network, mounts and /run.
+    # Keeps the machine's network, mounts and /run. Their clusters would collide, so such jobs take turns.
     downloads: bool = False
     # Needs the machine to itself.
     alone: bool = False
@@ -126,16 +126,18 @@ class Queue:
     def run_together(self, jobs: list[Job], workers: int) -> list[Result]:
         results = []
         queued = sorted(jobs, key=lambda job: -job.seconds)
-        loads: dict[concurrent.futures.Future[Result], float] = {}
+        started: dict[concurrent.futures.Future[Result], Job] = {}
         with concurrent.futures.ThreadPoolExecutor(2 * workers) as pool:
             try:
-                while queued or loads:
+                while queued or started:
                     for job in list(queued):
-                        if sum(loads.values()) + job.load <= workers:
+                        if job.downloads and any(other.downloads for other in started.values()):
+                            continue
+                        if sum(other.load for other in started.values()) + job.load <= workers:
                             queued.remove(job)
-                            loads[pool.submit(self.run_job, job)] = job.load
-                    for future in concurrent.futures.wait(loads, return_when=concurrent.futures.FIRST_COMPLETED).done:
-                        del loads[future]
+                            started[pool.submit(self.run_job, job)] = job
+                    for future in concurrent.futures.wait(started, return_when=concurrent.futures.FIRST_COMPLETED).done:
+                        del started[future]
                         results.append(future.result())
                         print(results[-1], flush=True)
             finally:

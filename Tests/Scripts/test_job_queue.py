@@ -65,6 +65,12 @@ class QueueTests(unittest.TestCase):
         self.run_jobs(first, Job("busy", 2, f"echo busy >>{self.directory}/order"), second, workers=1)
         self.assertEqual((self.directory / "order").read_text().split(), ["waited", "waited", "busy"])
 
+    def test_jobs_that_share_the_machines_network_take_turns_beside_other_jobs(self):
+        hold = f"cd {self.directory}; mkdir held; until [ -e other ]; do sleep 0.01; done; rmdir held"
+        first, second = (Job(name, 2, hold, downloads=True) for name in "ab")
+        passed, lines = self.run_jobs(first, second, Job("other", 1, f"touch {self.directory}/other"))
+        self.assertTrue(passed, lines)
+
     def test_only_a_pass_of_the_same_command_on_the_same_programs_counts(self):
         marker = self.directory / "marker"
         marker.touch()
