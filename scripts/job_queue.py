@@ -17,6 +17,8 @@ from job_records import Records
 ROOT = Path(__file__).resolve().parent.parent
 SKIPPED = 77
 FAILED_LOG_LINES = 150
+# Every isolated job copies the machine's mounts, and would keep another job's images in use.
+OWN_MOUNTS = ["unshare", "--mount", "sh", "-ec", 'mount --make-rshared /; exec "$@"', "-"]
 
 
 class Needs(enum.Enum):
@@ -33,7 +35,7 @@ class Job:
     # For bash, at the top of the repository. Exit status 77 means that something had to be skipped.
     command: str
     needs: Needs = Needs.NOTHING
-    # Keeps the machine's network, mounts and /run. Their clusters would collide, so such jobs take turns.
+    # Keeps the machine's network and /run. Their clusters would collide, so such jobs take turns.
     downloads: bool = False
     # Needs the machine to itself.
     alone: bool = False
@@ -103,6 +105,7 @@ class Queue:
         if reason := obstacle(job.needs):
             return Result(job, SKIPPED, 0, 0, reason)
         isolate = ["--isolate"] if can_isolate() and not job.downloads else []
+        mounts = OWN_MOUNTS if can_isolate() and job.downloads else []
         command = (self.preamble if isolate else "") + job.command
         limit = 300 + 4 * job.seconds
         path = self.logs / f"{job.name}.log"
@@ -111,7 +114,7 @@ class Queue:
         start = time.monotonic()
         with path.open("wb") as log:
             process = subprocess.Popen(
-                [str(ROOT / "scripts/contained"), *isolate, str(limit), "bash", "-euo", "pipefail", "-c", command],
+                [str(ROOT / "scripts/contained"), *isolate, str(limit), *mounts, "bash", "-euo", "pipefail", "-c", command],
                 cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
             )  # fmt: skip
         self.running.add(process)

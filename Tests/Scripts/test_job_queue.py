@@ -71,6 +71,12 @@ class QueueTests(unittest.TestCase):
         passed, lines = self.run_jobs(first, second, Job("other", 1, f"touch {self.directory}/other"))
         self.assertTrue(passed, lines)
 
+    @unittest.skipUnless(job_queue.can_isolate(), "needs root")
+    def test_a_job_that_downloads_has_the_machines_network_and_its_own_mounts(self):
+        same = f"[ $(readlink /proc/self/ns/$kind) != $(readlink /proc/{os.getpid()}/ns/$kind) ] || echo $kind"
+        self.run_jobs(Job("one", 1, f"for kind in mnt net; do {same}; done", downloads=True))
+        self.assertEqual((self.directory / "one.log").read_text(), "net\n")
+
     def test_only_a_pass_of_the_same_command_on_the_same_programs_counts(self):
         marker = self.directory / "marker"
         marker.touch()
