@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 import rig
 from models.support import TOKEN, is_intact
 from rig.hub_cluster import SERVICE_PORT, TIMEOUT, Cluster, network_namespace
-from rig.stand_ins.hub import Hub, Options
+from rig.stand_ins.hub import Hub, Json, Options
 
 from .steps import PIECE, Event, Fetch, History
 from .valve import Valve
@@ -126,7 +126,8 @@ class World:
         """To a client of the Hub itself, a server that restarts is a connection that breaks."""
         valve.cut()
 
-    def is_damaged(self, node: int) -> bool:
+    def is_left_damaged(self, fetch: Fetch, requests: list[Json]) -> bool:
+        """`requests` are those that the stand-in has received during the fetch."""
         return False
 
     def hub_calls(self) -> tuple[Call, ...]:
@@ -149,6 +150,7 @@ class World:
         directory.mkdir(parents=True)
         self.outcomes.append(outcome)
         result, calls, was_damaged = directory / "result", len(self.hub_calls()), (fetch.node, self.version) in self.damaged
+        logged = len(self.hub.log)
         self.set_origin(fetch)
         with Valve(fetch.pause) as valve:
             job = {"function": fetch.client.function, "directory": str(directory), "endpoint": self.endpoint(valve, fetch.node),
@@ -173,7 +175,7 @@ class World:
         outcome.output = b"" if outcome.error else (directory / "output").read_bytes()
         outcome.last_version, outcome.hub_calls = self.version, self.hub_calls()[calls:]
         if was_damaged and not (outcome.error or fetch.client.reads_part or fetch.meanwhile or fetch.origin):
-            outcome.is_left_damaged = self.is_damaged(fetch.node)
+            outcome.is_left_damaged = self.is_left_damaged(fetch, self.hub.log[logged:])
 
     def await_pause(self, valve: Valve, result: Path) -> bool:
         """False if the client has ended, or waits for a node that waits for the origin."""
@@ -296,8 +298,21 @@ class ServiceWorld(World):
         else:
             super().happen(event)
 
-    def is_damaged(self, node: int) -> bool:
-        content = self.material.versions[self.version]
+    def read_again(self, fetch: Fetch) -> bytes:
+        with (network_namespace(f"chunkd-n{fetch.node}"),
+              contextlib.closing(http.client.HTTPConnection("127.0.0.1", SERVICE_PORT, timeout=TIMEOUT)) as connection):
+            connection.request("GET", f"/{self.repository}/resolve/main/{self.material.name}",
+                               headers={"Authorization": f"Bearer {TOKEN}"} if fetch.has_token else {})
+            return connection.getresponse().read()
+
+    def is_left_damaged(self, fetch: Fetch, requests: list[Json]) -> bool:
+        node, content = fetch.node, self.material.versions[self.version]
+        # A node downloads a file again that it has under another right, and the client may get the draft instead of the stored copy
+        # (docs/internals/formats/hub.md, "Bodies"). Then the next read must bring the repair.
+        pieces = {f"bytes={first}-{min(first + PIECE, len(content)) - 1}" for first in range(0, len(content), PIECE)}
+        is_drafted = len(pieces) > 1 and pieces <= {entry["range"] for entry in requests}
+        if is_drafted and self.read_again(fetch) != content:
+            raise rig.Failed(f"node {node} does not serve the right bytes from its damaged copy:\n{self.history}")
         with contextlib.suppress(rig.Failed):
             rig.until(TIMEOUT // 2, "the repair", lambda: all(is_intact(path, content) for path in self.copies(node)))
             return False
