@@ -21,13 +21,14 @@ for _ in 0..<4 {
 }
 for _ in 0..<4 { finished.wait() }
 
-// A continuation that is resumed before its task suspends. The sleep makes that likely, and orders nothing.
+// A continuation that is resumed before its task suspends.
 func resumeEarly(_ counters: Counters) async {
     await withCheckedContinuation { continuation in
         Thread.detachNewThread { [counters] in
             counters.unguarded += 1
             continuation.resume()
         }
+        // A wait for the thread would order the accesses by itself.
         usleep(200_000)
     }
     counters.unguarded += 1
