@@ -15,7 +15,9 @@ def test_prepared_rollout(pools):
     holders, image = pools.add_holders(2), pools.app(mebibytes=10)
     reply = pools.retain(pools.add(), image.reference)
     equal((reply["download"]["manifestDigest"], reply["retention"]["copies"]), (image.manifest, 2))
-    equal([line for node in pools.nodes for line in node.new_problems() if "retain" in line or "retention" in line], [])
+    # The work directory has the job's name.
+    problems = [line.replace(rig.WORK, "") for node in pools.nodes for line in node.new_problems()]
+    equal([line for line in problems if "retain" in line or "retention" in line], [])
     pools.night(holders[0])
     assert f"{image.reference}  " in (text := holders[1].text("images", "--cluster", image.reference)), text
     pools.check_morning(image)
