@@ -67,6 +67,7 @@ struct DiskErrorTests {
 
         #expect(try fill(client, sick, blob, 0..<4).allSatisfy { $0 == .resident })
         #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).residentCount == 4 })
+        try client.awaitSync(of: blob)
         let durable = try sick.durable(gate.state).bits
         try disk.fail([.write])
         // The page cache takes them; that they are lost is known when they are synced.
@@ -144,6 +145,7 @@ struct DiskErrorTests {
         let blob = try handle(info)
         #expect(try fill(client, sick, blob, 0..<3).allSatisfy { $0 == .resident })
         #expect(try Wait.until(.seconds(20)) { try sick.durable(state).residentCount == 3 })
+        try client.awaitSync(of: blob)
         try disk.fail([.write])
         // The first failed sync ends the journal; from then on the file system takes nothing.
         let refused = try Wait.until(.seconds(20)) { try fill(client, sick, blob, 3..<4) == [.writeFailed] }
@@ -200,6 +202,7 @@ struct DiskErrorTests {
         let blob = try handle(info)
         _ = try fill(client, sick, blob, 0..<2)
         #expect(try Wait.until(.seconds(20)) { try sick.durable(gate.state).residentCount == 2 })
+        try client.awaitSync(of: blob)
         let blocked = try Readers(
             5, path: info.path + "/big", offset: UInt64(10 * GateImage.chunkSize), length: GateImage.chunkSize)
         _ = try client.miss()

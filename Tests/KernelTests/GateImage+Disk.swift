@@ -41,6 +41,15 @@ extension GateClient {
         return bits
     }
 
+    /// Waits for the end of the gate's sync, whose map `durable` sees sooner, in the page cache. A copy of a resident
+    /// chunk onto itself is answered after a sync.
+    func awaitSync(of blob: UInt32) throws {
+        let first = GateProtocol.ChunkAddress(blob: blob, chunk: 0)
+        try send(.copy(to: first, from: first))
+        let status = try filled(first, slot: GateProtocol.noSlot)
+        guard status == .resident else { throw FixtureError("sync: \(status)") }
+    }
+
     func verify(_ blob: UInt32) throws -> (checked: Int, bad: [UInt32]) {
         let event = try ask(.verify(blob: blob, first: 0, count: 256))
         guard case .verified(_, let checked, _, let bad) = event else { throw FixtureError("verify: \(event)") }

@@ -173,6 +173,7 @@ struct SupervisorTests {
         for chunk in 0..<3 { try client.fill(.init(blob: blob, chunk: UInt32(chunk)), image.chunk(chunk)) }
         // The next worker knows of durable chunks only.
         #expect(Wait.until(.seconds(20)) { (try? image.durable(gate.state))?.residentCount == 3 })
+        try client.awaitSync(of: blob)
         try disk.fail()
         let worker = try gate.child()
         kill(worker, SIGKILL)
