@@ -23,8 +23,6 @@ REPOSITORIES, ON_THE_NODE = 30, 20
 NEW_BASE, INDEXED, STARTED, KILLED = 100, 25, 50, 10
 GROWTH = 1.1
 SAMPLES = 9
-# The daemons return freed memory to the kernel every 5 to 12 s. In between, the pace of the pulls decides how much they hold.
-REST_SECONDS = 30
 # The beginnings of the messages that directly report a kill.
 OF_KILLS = ("keeper: the worker process ended", "connection to chunkgate ended", "cannot reach chunkgate",
             "cannot tell whether an image is a native image", "containerd unpacks an image that chunkd cannot mount")
@@ -99,16 +97,13 @@ class Soak:
         return found
 
     def measure(self, total):
-        """Runs until `total` pulls are done. Returns the median descriptors after the last few, and then the memory at rest."""
+        """Runs until `total` pulls are done. Returns the medians after the last few."""
         self.run(total - SAMPLES - self.count)
         samples = []
         for _ in range(SAMPLES):
             self.run(1)
             samples.append(self.sample())
-        found = {name: statistics.median(sample[name] for sample in samples) for name in samples[0]}
-        print(f"{total} pulls, medians before the rest: {found}")
-        time.sleep(REST_SECONDS)
-        return found | {name: size for name, size in self.sample().items() if name.endswith("KiB")}
+        return {name: statistics.median(sample[name] for sample in samples) for name in samples[0]}
 
 
 def is_of_a_kill(line):
