@@ -35,7 +35,7 @@ class Job:
     # For bash, at the top of the repository. Exit status 77 means that something had to be skipped.
     command: str
     needs: Needs = Needs.NOTHING
-    # Keeps the machine's network and /run. Their clusters would collide, so such jobs take turns.
+    # Keeps the machine's network and /run. Such jobs take turns, since their clusters would collide.
     downloads: bool = False
     # Needs the machine to itself.
     alone: bool = False
