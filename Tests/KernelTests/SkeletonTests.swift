@@ -92,6 +92,6 @@ struct SkeletonTests {
             throw FixtureError("no reply")
         }
         #expect(errno == 0, "\(message)")
-        #expect(!Directory.exists(skeleton) && monitor.poll() == nil)
+        #expect(try Directory.names(node.gate.state + "/gate/lower").isEmpty && monitor.poll() == nil)
     }
 }

@@ -118,7 +118,7 @@ def lower_directories(found: Any, with_skeletons: bool = False) -> list[str]:
     """Of a snapshot's mount, nearest first."""
     lowers = [str(option).removeprefix("lowerdir=") for option in found.options if option.startswith("lowerdir=")]
     paths = lowers[0].split(":") if lowers else [found.source]
-    return [path for path in paths if with_skeletons or not re.search("/([0-9]+|[0-9a-f]{64})s$", path)]
+    return [path for path in paths if with_skeletons or not re.search(r"/([0-9]+|[0-9a-f]{64})\\?s$", path)]
 
 
 @dataclass(frozen=True)

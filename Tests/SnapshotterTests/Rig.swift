@@ -122,8 +122,8 @@ final class ScriptedHost: SnapshotHost {
         guard layers.count == ids.count else { throw SnapshotError(.notFound, "a layer is missing") }
         return try attempt { $0.stranded.isDisjoint(with: layers.map(\.manifest)) }
     }
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String {
-        (id.map { "/m/\($0)" } ?? "") + "/k/" + name.prefix(4)
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String {
+        (id.map { "/m/\($0)" } ?? "") + (isEscaped ? "/k/" : "/plain/") + name.prefix(4)
     }
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool

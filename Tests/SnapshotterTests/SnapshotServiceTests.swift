@@ -199,7 +199,7 @@ struct OCIImageSnapshotTests {
         let labels = Dictionary(
             uniqueKeysWithValues: ["uid", "gid"].map { ("containerd.io/snapshot/\($0)mapping", "0:200000:65536") })
         let mapped = try await rig.service.prepare("u", parent: top, labels: labels)
-        #expect(mapped.first?.options.last == "lowerdir=/m/5/k/3:/m/5/3:/m/5/k/2:/m/5/2:/m/5/1")
+        #expect(mapped.first?.options.last == "lowerdir=/m/5/plain/3:/m/5/3:/m/5/plain/2:/m/5/2:/m/5/1")
     }
 
     @Test("containerd unpacks a layer whose file system cannot be made, and no snapshot is left of it")

@@ -37,7 +37,8 @@ package protocol SnapshotHost: PullHost {
     // MARK: Overlays
 
     /// The path of the skeleton of a layer or a native image, or of its copy that `map` makes for snapshot `id`.
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String
+    /// - Parameter isEscaped: whether only overlayfs finds the skeleton there. Other programs find an empty directory.
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String
     /// Builds the skeletons of mounted layers. Without `mayWait` it takes at most a second or two.
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool

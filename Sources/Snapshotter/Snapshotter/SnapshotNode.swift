@@ -114,8 +114,9 @@ struct SnapshotNode: SnapshotHost {
 
     // MARK: - Overlays
 
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?) -> String {
-        (id.map { directory(of: $0) + "/l/s" } ?? "\(stateDirectory)/gate/lower") + "/\(name)s"
+    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String {
+        let parent: String = id.map { directory(of: $0) + "/l/s" } ?? "\(stateDirectory)/gate/lower"
+        return "\(parent)/\(name)" + (isEscaped ? "\\s" : "s")
     }
 
     func awaitSkeletons(

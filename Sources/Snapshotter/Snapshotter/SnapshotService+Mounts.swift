@@ -68,10 +68,12 @@ extension SnapshotService {
         let directory: String = host.directory(of: record.id)
         if skeletons == .ready {
             let names: [String?] = stack.records.map { $0.isLayer ? "\($0.id)" : nil } + [native?.manifest.hex]
+            let mapped: UInt64? = namespace == nil ? nil : record.id
+            // containerd 2.3 reads /etc/passwd from these directories, and a skeleton's has no data. Some earlier versions
+            // open each directory to map it, and must find the skeleton.
+            let isEscaped: Bool = namespace == nil || !idMapsSkipSubmounts
             let all: [String] = zip(names, lowers).flatMap { name, lower in
-                name.map { [host.directory(ofSkeleton: $0, mappedFor: namespace == nil ? nil : record.id), lower] } ?? [
-                    lower
-                ]
+                name.map { [host.directory(ofSkeleton: $0, mappedFor: mapped, isEscaped: isEscaped), lower] } ?? [lower]
             }
             if SnapshotMount.fits(all, below: directory) {
                 lowers = all

@@ -13,6 +13,7 @@ from rig import cri
 from rig.memory_registry import Layer
 
 from .listing import differences, listing
+from .scene import user_namespaces
 
 # More than the 256 bytes that overlayfs records by default for a renamed file.
 DEEP = "/".join(["n" * 100] * 4)
@@ -118,6 +119,34 @@ def test_attributes_of_overlayfs(scene, host):
         require_same(listing(ours), listing(theirs))
 
 
+@pytest.mark.healthy
+def test_reading_without_a_mount(scene, host):
+    """containerd 2.3 and image scanners take each file from the first lower directory that has it."""
+    def read(containerd):
+        with containerd.snapshot(image.chains[-1]) as found:
+            lowers = [Path(path) for path in cri.lower_directories(found, with_skeletons=True)]
+            assert all(lower.is_dir() for lower in lowers)
+            return [next(lower / name for lower in lowers if (lower / name).exists()).read_bytes() for name in ("base", *NAMES)]
+
+    image = pull(scene, host)
+    assert read(host.containerd) == read(scene.baseline)
+
+
+@pytest.mark.healthy
+@pytest.mark.parametrize("user", ["app", "1234"])
+def test_users(scene, host, user):
+    """The image's users are behind a link into another layer."""
+    link = tarfile.TarInfo("etc/passwd")
+    link.type, link.linkname = tarfile.SYMTYPE, "../store/users"
+    files = Layer.of_files({"store/users": b"app:x:1234:1235::/:/busybox\n", "etc/group": b"app:x:1235:\nvideo:x:44:app\n"})
+    image = scene.image(scene.base(), files, Layer.of_entries([(link, b"")]), is_indexed=True, User=user)
+    for containerd in (scene.baseline, host.containerd):
+        containerd.pull(image)
+        for has_user_namespace in user_namespaces():
+            with containerd.container(image, has_user_namespace=has_user_namespace) as container:
+                assert containerd.execute(container, "/busybox", "id") == "uid=1234(app) gid=1235(app) groups=44(video),1235(app)\n"
+
+
 def test_mount_of_buildkit_outlives_the_worker(scene, host):
     """BuildKit asks once for a snapshot's mount, and keeps the answer."""
     image = pull(scene, host)
@@ -147,7 +176,7 @@ def test_file_that_no_skeleton_can_hold(scene, host):
 
 def skeleton_of(host, image):
     with host.containerd.snapshot(image.chains[-1]) as found:
-        return Path(cri.lower_directories(found, with_skeletons=True)[0])
+        return Path(cri.lower_directories(found, with_skeletons=True)[0].replace("\\", ""))
 
 
 def test_unsynced_skeletons(scene, host):

@@ -35,12 +35,21 @@ struct SkeletonFiles: Sendable {
             tolerating("cannot list skeletons", mayBeMissing: true) { try Directory.names(directory) } ?? []
         if names.contains(Self.testName) { SkeletonTest.unmount(in: "\(directory)/\(Self.testName)") }
         for name in names where name.hasPrefix(StoreFiles.newPrefix) { try? remove(name) }
-        return names.compactMap(SkeletonName.init)
+        let skeletons: [SkeletonName] = names.compactMap(SkeletonName.init)
+        for name in Set(skeletons.map(\.escaped)).subtracting(names) {
+            tolerating("cannot complete a skeleton") { try Directory.create("\(directory)/\(name)", mode: 0o700) }
+        }
+        return skeletons
     }
 
-    func remove(_ name: some CustomStringConvertible) throws(SystemError) {
+    func remove(_ name: SkeletonName) throws(SystemError) {
+        try remove(name.escaped)
+        try remove(name.description)
+    }
+
+    private func remove(_ name: String) throws(SystemError) {
         guard Directory.exists("\(directory)/\(name)") else { return }
-        _ = try trash.take("\(name)", from: Directory.open(directory))
+        _ = try trash.take(name, from: Directory.open(directory))
     }
 
     /// Runs `body` with the path of a new directory, and removes that afterwards.
@@ -75,6 +84,7 @@ struct SkeletonFiles: Sendable {
         guard let root: UInt64 = found else { throw SystemError(ENOENT, "find the files of the layer") }
         try remove(name)
         let target: String = "\(directory)/\(name)"
+        let escaped: String = "\(directory)/\(name.escaped)"
         return try withTemporary(StoreFiles.newPrefix + "\(name)") { temporary in
             try Thread.aside { [boot] in
                 Result {
@@ -92,6 +102,7 @@ struct SkeletonFiles: Sendable {
                     )
                     .write(to: top)
                     try Directory.rename(temporary + "/fs", to: target)
+                    try Directory.rename(temporary, to: escaped)
                     return (omitted: outcome.omitted, reason: outcome.firstRefusal)
                 }
             }.get()

@@ -26,6 +26,9 @@ enum SkeletonName: Hashable, Sendable, CustomStringConvertible {
         case .image(let digest): digest.hex + "s"
         }
     }
+
+    /// The name of an empty directory beside the skeleton. overlayfs removes the backslash, and so finds the skeleton.
+    var escaped: String { description.dropLast() + "\\s" }
 }
 
 /// What a complete skeleton was made from, in an extended attribute of its root: docs/internals/formats/store.md.

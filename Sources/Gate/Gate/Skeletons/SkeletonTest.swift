@@ -35,7 +35,7 @@ enum SkeletonTest {
         let stub = try File(path: directory + "/skeleton/file", flags: O_WRONLY | O_CREAT | O_EXCL)
         try stub.setAttribute(named: SkeletonWriter.metacopy, [])
         try stub.truncate(to: UInt64(content.count))
-        let options: [String] = ["index=off", "lowerdir=skeleton:data", "upperdir=upper", "workdir=work"]
+        let options: [String] = ["index=off", "lowerdir=\\skeleton:data", "upperdir=upper", "workdir=work"]
         try Mount.overlay(
             options + GateProtocol.SkeletonState.ready.overlayOptions, isWritable: false, relativeTo: directory,
             at: directory + "/merged")

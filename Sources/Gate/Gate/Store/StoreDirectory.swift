@@ -9,7 +9,7 @@ import LinuxSystem
 ///     blobs/KEY/{data,map,index.caibx}
 ///     images/DIGEST/{manifest,bootstrap.erofs,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
-///     lower/{SNAPSHOT,DIGEST}s/       skeletons
+///     lower/{SNAPSHOT,DIGEST}s/       skeletons, each beside an empty `…\s`
 ///     pulls/MANIFEST
 ///     unfinished/LAYER-RIGHT
 ///     views/{images,SNAPSHOT/fs}
