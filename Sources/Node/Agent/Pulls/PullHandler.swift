@@ -100,6 +100,8 @@ final class PullHandler: Sendable {
             try Task.checkCancellation()
             return await result(after: error, kind, request, reference)
         }
+        // A pull has used megabytes of buffers. containerd does not wait for their return to the kernel.
+        Task { [images] in await images.dependencies.disk.run { Heap.trim() } }
         count(.mounted)
         metrics.events.note(.mounted, request.reference, "\(request.manifestDigest), for containers")
         logger.info(
