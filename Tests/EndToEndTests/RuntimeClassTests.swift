@@ -27,7 +27,8 @@ extension EndToEnd.Containers {
                 try await runtime.pull(image.converted, for: pod)
                 let lazy = try await runtime.start("lazy", of: image.converted, in: pod)
                 try cluster.expectGreeting(of: "lazy")
-                #expect(try cluster.images(1).map(\.mounted) == [true])
+                let mounted = try cluster.images(1).filter(\.mounted).flatMap(\.references)
+                #expect(mounted.sorted() == [image.oci, image.converted].sorted())
                 try await EndToEnd.Containers.expectFiles(of: image, in: lazy, runtime)
             }
 
