@@ -170,7 +170,9 @@ let package = Package(
 
         // Gate: runs as root.
         ours("ReadInterception", ["CLinux", "ChunkCore", "LinuxSystem"]),
-        ours("Gate", ["ChunkCore", "ImageFormat", "Integrity", "LinuxSystem", "ReadInterception", "Zstandard"]),
+        ours(
+            "Gate",
+            ["CLinux", "ChunkCore", "ImageFormat", "Integrity", "LinuxSystem", "ReadInterception", "Zstandard"]),
 
         // Node: the agent, the issuer and the indexer, from the bottom up.
         ours("Catalogue", ["ChunkCore", "LinuxSystem", grdb]),

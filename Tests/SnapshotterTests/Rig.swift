@@ -127,10 +127,10 @@ final class ScriptedHost: SnapshotHost {
     }
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> GateProtocol.SkeletonState {
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool) {
         try attempt { state in
             state.skeletonWaits.append(mayWait)
-            return state.skeletons
+            return (state.skeletons, false)
         }
     }
     func map(

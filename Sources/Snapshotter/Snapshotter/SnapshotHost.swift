@@ -40,9 +40,10 @@ package protocol SnapshotHost: PullHost {
     /// - Parameter isEscaped: whether only overlayfs finds the skeleton there. Other programs find an empty directory.
     func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String
     /// Builds the skeletons of mounted layers. Without `mayWait` it takes at most a second or two.
+    /// - Returns: also whether a directory of the stack has /etc/passwd or /etc/group without its data.
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> GateProtocol.SkeletonState
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool)
     /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace

@@ -54,6 +54,9 @@ package struct SnapshotMount: Equatable, Sendable {
 }
 
 extension SnapshotMount {
+    /// containerd makes no system call for it. As the last mount, it makes 2.3 mount an overlay to look up a user.
+    static let noOperation = SnapshotMount(type: "none", source: "none", options: ["remount"])
+
     /// A bind mount of an overlay that chunkgate mounts. With the type `bind`, BuildKit would work on the path itself,
     /// and each of its system calls would ask chunkgate.
     init(showing path: String, isWritable: Bool) {

@@ -121,13 +121,13 @@ struct SnapshotNode: SnapshotHost {
 
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> GateProtocol.SkeletonState {
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool) {
         guard
-            case .reply(_, let value, _) = try await ask(
+            case .reply(_, let value, let dataless) = try await ask(
                 .awaitSkeletons(stack, mayWait: mayWait), within: Self.slowCall),
             let state = GateProtocol.SkeletonState(rawValue: value)
         else { throw Self.unexpected }
-        return state
+        return (state, !dataless.isEmpty)
     }
 
     func map(

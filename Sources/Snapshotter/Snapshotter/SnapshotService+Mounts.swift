@@ -32,9 +32,14 @@ extension SnapshotService {
         let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
         let client = SnapshotClient(of: record)
         var skeletons: GateProtocol.SkeletonState? = isAboveMounts ? .unsupported : nil
+        var needsRealMount: Bool = false
         if isAboveMounts, client != .unpacker {
+            let ids = Array(([record.id] + below.lowers).suffix(SnapshotLedger.maxDepth))
             // containerd holds a lock during `Prepare` and `View`. BuildKit waits when it uses the mount.
-            skeletons = try await host.awaitSkeletons(of: below, mayWait: !isNew && client != .buildKit)
+            let found = try await host.awaitSkeletons(
+                of: GateProtocol.Stack(lowers: ids, image: below.image), mayWait: !isNew && client != .buildKit)
+            skeletons = found.state
+            needsRealMount = found.lacksUserData && !isNew && record.kind == .active
         }
         let isSupported: Bool = skeletons == .ready || skeletons == .missing
         // The directory is made after the image is mounted, since it may have to look like the image's root.
@@ -86,7 +91,7 @@ extension SnapshotService {
         }
         return [
             SnapshotMount.of(record.kind, directory: directory, lowers: lowers, skeletons: skeletons, in: namespace)
-        ]
+        ] + (needsRealMount ? [.noOperation] : [])
     }
 
     private static func stranded(_ image: SnapshotRecord.Image) -> SnapshotError {

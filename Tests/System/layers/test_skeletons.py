@@ -147,6 +147,33 @@ def test_users(scene, host, user):
                 assert containerd.execute(container, "/busybox", "id") == "uid=1234(app) gid=1235(app) groups=44(video),1235(app)\n"
 
 
+@pytest.mark.healthy
+@pytest.mark.parametrize("name", ["etc/passwd", "etc/group"])
+def test_users_after_chmod(scene, host, name):
+    """The file is copied up without its data, so containerd 2.3 must not read it from the upper directory."""
+    files = {"etc/passwd": b"app:x:1234:1235::/:/busybox\n", "etc/group": b"app:x:1235:\nvideo:x:44:app\n"}
+    base = scene.image(scene.base(), Layer.of_files(files), is_indexed=True)
+    built = scene.image(*base.layers, Layer.of_files({name: files[name]}), User="1234")
+
+    def mounts(containerd):
+        return cri.messages()["MountsResponse"].FromString(containerd.snapshots("Mounts", "KeyRequest", key="step")).mounts
+
+    for containerd in (scene.baseline, host.containerd):
+        containerd.pull(base)
+        containerd.snapshots("Prepare", "PrepareRequest", key="step", parent=base.chains[-1], labels={"containerd.io/gc.root": "test"})
+        (overlay,) = mounts(containerd)
+        with containerd.mounted(overlay, True) as root:
+            (root / name).chmod(0o664)
+        assert (mounts(containerd)[-1].type == "overlay") == (containerd is scene.baseline)
+        rig.run(*ctr(containerd, "commit", built.chains[-1], "step"))
+        containerd.pull(built)
+        for has_user_namespace in user_namespaces():
+            with containerd.container(built, has_user_namespace=has_user_namespace) as container:
+                assert containerd.execute(container, "/busybox", "id") == "uid=1234(app) gid=1235(app) groups=44(video),1235(app)\n"
+                assert (container.root / name).stat().st_mode & 0o777 == 0o664
+        rig.run(*ctr(containerd, "label", built.chains[-1], "containerd.io/gc.root="))
+
+
 def test_mount_of_buildkit_outlives_the_worker(scene, host):
     """BuildKit asks once for a snapshot's mount, and keeps the answer."""
     image = pull(scene, host)
