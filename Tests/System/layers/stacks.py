@@ -28,9 +28,9 @@ class Link(str):
 
 def resolve(tree, path):
     """Follows symbolic links within one layer. `tree` has DIRECTORY, FILE, WHITEOUT or a Link for each path."""
-    at, todo, links = "", path.split("/")[::-1], 0
+    at, todo, links, deepest = "", [(name, 0) for name in path.split("/")[::-1]], 0, 0
     while todo:
-        name = todo.pop()
+        name, depth = todo.pop()
         if name in ("", ".."):
             at = posixpath.dirname(at) if name else at
             continue
@@ -39,9 +39,11 @@ def resolve(tree, path):
         found = tree.get(posixpath.join(at, name))
         if isinstance(found, Link):
             links += 1
-            if links > 8:
+            # containerd would follow this link before one in the target of an earlier link.
+            if links > 8 or depth < deepest:
                 raise Refused
-            at, todo = "" if found.startswith("/") else at, todo + found.split("/")[::-1]
+            at, deepest = "" if found.startswith("/") else at, depth
+            todo += [(name, depth + 1) for name in found.split("/")[::-1]]
         else:
             at = posixpath.join(at, name)
     return at

@@ -66,6 +66,19 @@ def test_containers(scene, host):
         compare_containers(scene, host, len(plan), plan, user_namespaces()[-1:])
 
 
+def test_link_behind_a_chain_of_links(scene, host):
+    """An intended difference: only with chunkd does the entry's own path lead to the file."""
+    entries = []
+    for name, target in {"real/deep/up": "../other", "second": "real/deep", "first": "second"}.items():
+        link = tarfile.TarInfo(name)
+        link.type, link.linkname = tarfile.SYMTYPE, target
+        entries.append((link, b""))
+    image = pull_mixed(scene, host, [scene.base(), Layer.of_entries([*entries, (tarfile.TarInfo("first/up/file"), b"data")])], [True] * 2)
+    with host.containerd.files(image.chains[-1]) as ours, scene.baseline.files(image.chains[-1]) as theirs:
+        assert (ours / "first/up/file").read_bytes() == (theirs / "other/file").read_bytes() == b"data"
+        assert not (theirs / "first/up/file").exists()
+
+
 def test_single_layer(scene, host):
     """containerd maps the owners of a single lower directory in another way."""
     image = scene.image(scene.base())
