@@ -440,7 +440,7 @@ struct UserNamespaceSnapshotTests {
                     ])
             ])
         #expect(rig.host.state.withLock { $0.roots } == [4: 200_000])
-        #expect(try await rig.service.mounts("c") == container)
+        #expect(try await rig.service.mounts("c") == container + [.noOperation])
         let view = try await rig.service.view("v", parent: top, labels: wanted)
         #expect(
             view.first?.type == "overlay"

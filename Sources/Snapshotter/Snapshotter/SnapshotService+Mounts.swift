@@ -39,7 +39,7 @@ extension SnapshotService {
             let found = try await host.awaitSkeletons(
                 of: GateProtocol.Stack(lowers: ids, image: below.image), mayWait: !isNew && client != .buildKit)
             skeletons = found.state
-            needsRealMount = found.lacksUserData && !isNew && record.kind == .active
+            needsRealMount = found.lacksUserData
         }
         let isSupported: Bool = skeletons == .ready || skeletons == .missing
         // The directory is made after the image is mounted, since it may have to look like the image's root.
@@ -76,7 +76,8 @@ extension SnapshotService {
             let mapped: UInt64? = namespace == nil ? nil : record.id
             // containerd 2.3 reads /etc/passwd from these directories, and a skeleton's has no data. Some earlier versions
             // open each directory to map it, and must find the skeleton.
-            let isEscaped: Bool = namespace == nil || !idMapsSkipSubmounts
+            let isEscaped: Bool = namespace == nil
+            needsRealMount = needsRealMount || !isEscaped
             let all: [String] = zip(names, lowers).flatMap { name, lower in
                 name.map { [host.directory(ofSkeleton: $0, mappedFor: mapped, isEscaped: isEscaped), lower] } ?? [lower]
             }
@@ -91,7 +92,7 @@ extension SnapshotService {
         }
         return [
             SnapshotMount.of(record.kind, directory: directory, lowers: lowers, skeletons: skeletons, in: namespace)
-        ] + (needsRealMount ? [.noOperation] : [])
+        ] + (needsRealMount && !isNew && record.kind == .active ? [.noOperation] : [])
     }
 
     private static func stranded(_ image: SnapshotRecord.Image) -> SnapshotError {

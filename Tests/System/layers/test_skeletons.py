@@ -148,11 +148,17 @@ def test_users(scene, host, user):
 
 
 @pytest.mark.healthy
-@pytest.mark.parametrize("name", ["etc/passwd", "etc/group"])
+@pytest.mark.parametrize("name", ["etc/passwd", "etc/group", "store/users"])
 def test_users_after_chmod(scene, host, name):
     """The file is copied up without its data, so containerd 2.3 must not read it from the upper directory."""
     files = {"etc/passwd": b"app:x:1234:1235::/:/busybox\n", "etc/group": b"app:x:1235:\nvideo:x:44:app\n"}
-    base = scene.image(scene.base(), Layer.of_files(files), is_indexed=True)
+    links = []
+    if name not in files:
+        files[name] = files.pop("etc/passwd")
+        link = tarfile.TarInfo("etc/passwd")
+        link.type, link.linkname = tarfile.SYMTYPE, f"../{name}"
+        links = [Layer.of_entries([(link, b"")])]
+    base = scene.image(scene.base(), Layer.of_files(files), *links, is_indexed=True)
     built = scene.image(*base.layers, Layer.of_files({name: files[name]}), User="1234")
 
     def mounts(containerd):

@@ -36,6 +36,14 @@ struct LayerLinks {
         stack.lowers.filter { image(of: $0) != nil }.map(SkeletonName.layer) + (stack.image.map { [.image($0)] } ?? [])
     }
 
+    func userFiles(of stack: GateProtocol.Stack) -> UserFiles {
+        func skeleton(_ name: SkeletonName) -> UserFiles.Layer { .init(path: "\(root)/lower/\(name)", snapshot: nil) }
+        let layers: [UserFiles.Layer] = stack.lowers.map {
+            image(of: $0) == nil ? .init(path: "\(root)/snapshots/\($0)/fs", snapshot: $0) : skeleton(.layer($0))
+        }
+        return UserFiles(layers: layers + (stack.image.map { [skeleton(.image($0))] } ?? []))
+    }
+
     func link(_ id: UInt64, to image: Digest) throws(SystemError) {
         try Directory.create(root + "/lower", mode: 0o700)
         try Directory.link(path(id), to: "../images/\(image.hex)/mnt")

@@ -122,11 +122,9 @@ final class SnapshotterServer: Sendable {
                 if !gate.snapshots.take(request, answer) { answer(Self.busy) }
             }
         case .awaitSkeletons(let stack, let mayWait):
-            let dataless: UInt64? = stack.lowers.first {
-                UserFiles.mayLackData(in: "\(gate.options.stateDirectory)/gate/snapshots/\($0)/fs")
-            }
+            let users: UserFiles = layers.links.userFiles(of: stack)
             return layers.skeletons.require(layers.links.skeletons(of: stack), mayWait: mayWait) {
-                answer(.reply(errno: 0, value: $0.rawValue, message: dataless?.description ?? ""))
+                answer(.reply(errno: 0, value: $0.rawValue, message: users.snapshotWithoutData?.description ?? ""))
             }
         case .showSnapshot(let id, _, _):
             do throws(SystemError) { return answer(.done(try layers.show(id, request) ? 1 : 0)) } catch {
