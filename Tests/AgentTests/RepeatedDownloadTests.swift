@@ -9,6 +9,7 @@ import Synchronization
 import TestSupport
 import Testing
 
+@testable import Cluster
 @testable import Images
 
 @Suite("Downloads of layers that the gate has", .timeLimit(.minutes(3))) struct RepeatedDownloadTests {
@@ -83,6 +84,33 @@ import Testing
             }
             #expect(isComplete == pullGoesOn && SHA256.hash(uploaded) == SHA256.hash(pulled))
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == UInt64(pulled.count))
+        }
+    }
+
+    @Test(arguments: [false, true]) func anUploadedPieceIsWrittenOnlyForPeers(hasPeer: Bool) async throws {
+        let kept = SpoolBypass.keptPieces
+        try await withLayer(of: kept * Int(LayerPieces.size) + 1000) { rig, image, layer in
+            let (blob, file) = (layer.descriptor.digest, try File.memory(name: "spool"))
+            let spool = try rig.share(image, in: file)
+            let table = try #require(spool.tables[blob])
+            let pull = PieceDownload(
+                table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
+            var pulled = try await pull.bytes(of: 0)
+            if hasPeer { _ = await spool.read(0, mayFetch: false, wait: .zero) }
+            let passes = Monitor(0)
+            let bypass = SpoolBypass(blob) { passes.withLock { $0 += 1 } }
+            let isComplete = try await ArrivingLayers([blob: spool]).read(blob, through: bypass) { bytes, offset in
+                #expect(SHA256.hash(bytes) == SHA256.hash(pulled))
+                let next = Int(offset / LayerPieces.size) + 1
+                if next < table.count { pulled = try await pull.bytes(of: next) }
+            }
+            #expect(isComplete && passes.withLock { $0 } == (hasPeer ? 0 : 1))
+            #expect(try file.size() == layer.descriptor.size - (hasPeer ? 0 : 1000))
+            #expect(spool.residency.bits.reduce(0) { $0 + $1.nonzeroBitCount } == kept + (hasPeer ? 1 : 0))
+            #expect(rig.bytes(from: "registry/\(image.repository.registry)") == layer.descriptor.size)
+            // A repeated upload fills the gap from the registry.
+            #expect(try await pull.bytes(of: kept) == pulled)
+            #expect(!spool.hasGaps)
         }
     }
 

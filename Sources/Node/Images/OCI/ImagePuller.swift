@@ -65,13 +65,44 @@ struct ImagePuller {
         return manifest
     }
 
+    /// Waits for the index while peers pull much of the image solo. The registry would have to send them again.
+    private func afterSoloPulls(_ manifest: ResolvedManifest) async throws -> ResolvedManifest {
+        let missing: [(key: LayerKey?, size: UInt64)] = manifest.missingDiffIDs.map {
+            (manifest.soloKey(of: $0), min($0.descriptor.size, 1 << 40))
+        }
+        let keys: [LayerKey] = missing.compactMap(\.key)
+        guard !keys.isEmpty, offers != nil, !manifest.request.isRetention, let cluster = dependencies.cluster,
+            !cluster.isAlone
+        else { return manifest }
+        let running: Set<LayerKey> = await cluster.soloPulls.running(keys)
+        let bytes: UInt64 = missing.filter { $0.key.map(running.contains) == true }.map(\.size).reduce(0, +)
+        guard 4 * bytes >= missing.map(\.size).reduce(0, +) else { return manifest }
+        // A peer may be slow or lie, so the wait ends when the layers should have arrived at 10 MB/s.
+        let seconds: UInt64 = min(bytes / 10_000_000, 600)
+        let end: ContinuousClock.Instant = .now + .seconds(seconds)
+        dependencies.logger.info(
+            "waiting for the index of a peer's solo pull",
+            metadata: ["manifest": "\(manifest.digest)", "bytes": "\(bytes)", "timeoutSeconds": "\(seconds)"])
+        // Even if all nodes wait, a tracker gets about 500 requests per second.
+        let pause: Duration = max(.milliseconds(500), .milliseconds(2) * cluster.memberCount)
+        repeat {
+            try await Task.sleep(for: pause * Double.random(in: 0.75...1.25))
+        } while await !cluster.soloPulls.running(Array(running)).isEmpty && .now < end
+        return await indexes.indexed(await loader.located(manifest))
+    }
+
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
     /// - Parameter onArrived: called for each layer once the gate has it.
     func download(
-        _ manifest: ResolvedManifest, onArrived: @escaping @Sendable (OCIImage.Layer) -> Void = { _ in },
+        _ wanted: ResolvedManifest, onArrived: @escaping @Sendable (OCIImage.Layer) -> Void = { _ in },
         progress: @escaping PullProgress
     ) async throws -> ResolvedManifest {
-        try manifest.checkDeviceLimit()
+        try wanted.checkDeviceLimit()
+        let manifest: ResolvedManifest = try await afterSoloPulls(wanted)
+        for layer in wanted.missingDiffIDs where !manifest.missingDiffIDs.contains(where: { $0.diffID == layer.diffID })
+        {
+            onArrived(layer)
+        }
         var missing = manifest.missingDiffIDs
         guard !missing.isEmpty else { return manifest }
         if manifest.request.isRetention { throw PullRequest.NotLazy() }

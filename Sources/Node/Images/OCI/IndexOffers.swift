@@ -56,6 +56,8 @@ package final class IndexOffers: Sendable {
     private static let minEarlySize: UInt64 = 32 << 20
     /// Time after a pull that needed all cores in which they are left to the container's start.
     private static let startTime: Duration = .seconds(2)
+    /// Longest time after a solo pull in which peers wait for its index.
+    private static let maxIndexingTime: Duration = .seconds(30)
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
@@ -66,6 +68,7 @@ package final class IndexOffers: Sendable {
     private let earlyOffers = SingleFlight<Digest, Void>()
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
+    private let soloPulls = SingleFlight<Digest, Void>()
     /// An upgraded node offers all its layers, a few at a time.
     private let layerSemaphore = KeyedSemaphore(each: 4, all: 4)
     private let isStopped: Mutex<Bool> = Mutex(false)
@@ -109,20 +112,25 @@ package final class IndexOffers: Sendable {
     package func stop() {
         isStopped.withLock { $0 = true }
         for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }
-        for offer in earlyOffers.running.values { offer.cancel() }
+        for offer in Array(earlyOffers.running.values) + soloPulls.running.values { offer.cancel() }
     }
 
     /// Offers each layer when its first piece has arrived. One that is declined while the pull needs all cores is offered
-    /// again if the pull stalls.
+    /// again if the pull stalls, or if the disk limits it.
     private func upload(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest, during pull: ArrivingLayers)
         async throws
     {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
-        var pending: [Digest] = layers.map(\.descriptor.digest)
+        var pending: [Digest] = layers.map(\.descriptor).sorted { $0.size > $1.size }.map(\.digest)
+        let solo: [Digest: LayerKey] = soloKeys(of: layers, in: manifest)
         var deferred: [Digest] = []
         while pull.isPulling, !pending.isEmpty || !deferred.isEmpty {
-            let isBusy: Bool = !manifest.request.priority.isBackground && pull.needsAllCores(layers: layers.count)
-            if !isBusy, let blob = deferred.popLast() { pending.append(blob) }
+            let delayed: Int? = deferred.firstIndex { solo[$0] != nil && pull.isDelayedByDisk($0) }
+            let isBusy: Bool =
+                delayed == nil && !manifest.request.priority.isBackground && pull.needsAllCores(layers: layers.count)
+            if !isBusy, let again = delayed ?? deferred.indices.last {
+                pending.insert(deferred.remove(at: again), at: 0)
+            }
             guard let next = pending.firstIndex(where: { pull.hasBegun($0, from: reference.name) }) else {
                 try await Task.sleep(for: ArrivingLayers.pollInterval)
                 continue
@@ -143,12 +151,35 @@ package final class IndexOffers: Sendable {
                     if isBusy { deferred.append(blob) }
                     continue
                 }
-                let isComplete: Bool = try await pull.read(blob) { try await indexer.upload($0, of: blob, at: $1) }
+                let bypass: SpoolBypass? = solo[blob].map { self.bypass(blob, $0, of: manifest.digest, during: pull) }
+                let isComplete: Bool = try await pull.read(blob, through: bypass) {
+                    try await indexer.upload($0, of: blob, at: $1)
+                }
                 // A further offer gives up the right to upload.
                 if !isComplete { _ = try await offer(canUpload: false) }
             }
         }
         if !deferred.isEmpty { try await Task.sleep(for: Self.startTime) }
+    }
+
+    /// Background work may be rate-limited, so no pod on another node may wait for it.
+    private func soloKeys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) -> [Digest: LayerKey] {
+        guard !manifest.request.priority.isBackground, !exchange.cluster.hasOlderMembers else { return [:] }
+        return layers.reduce(into: [:]) { $0[$1.descriptor.digest] = manifest.soloKey(of: $1) }
+    }
+
+    /// From its first piece, peers are told to wait, until the image is indexed and has had time to be announced.
+    private func bypass(_ blob: Digest, _ key: LayerKey, of image: Digest, during pull: ArrivingLayers) -> SpoolBypass {
+        SpoolBypass(blob) { [self] in
+            soloPulls.begin(key.name) {
+                self.exchange.cluster.soloPulls.announce(key)
+                defer { self.exchange.cluster.soloPulls.withdraw(key) }
+                self.node.logger.info("solo pull: pieces go only to the indexer", metadata: ["blob": "\(blob)"])
+                while pull.isAdvancing { try await Task.sleep(for: ArrivingLayers.pollInterval) }
+                _ = try await self.offers.running[image]?.wait(atMost: Self.maxIndexingTime)
+                try await Task.sleep(for: Self.startTime)
+            }
+        }
     }
 
     private func run(_ manifest: ResolvedManifest) async {

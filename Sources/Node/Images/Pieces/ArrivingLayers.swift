@@ -3,7 +3,7 @@ import Concurrency
 import LinuxSystem
 import OCISpec
 
-/// Reads the pieces of a running pull from its spools. It fetches nothing, and the pull never waits for it. Thread-safe.
+/// Reads the pieces of a running pull from its spools. It fetches nothing. Thread-safe.
 final class ArrivingLayers: Sendable {
     static let pollInterval: Duration = .milliseconds(50)
     /// The wait for one piece. The indexer revokes the right to upload after 30 s.
@@ -34,28 +34,47 @@ final class ArrivingLayers: Sendable {
     var isPulling: Bool { !isOver.withLock { $0 } }
     func endPull() { isOver.withLock { $0 = true } }
 
+    /// Whether the pull has neither ended nor stopped getting pieces.
+    var isAdvancing: Bool { isPulling && .now - (lastProgress.withLock { $0 } ?? .now) < Self.maxGap }
+
+    func isDelayedByDisk(_ blob: Digest) -> Bool { spools[blob]?.delaysPull == true }
+
     func hasBegun(_ blob: Digest, from repository: String) -> Bool {
         spools[blob]?.source.origin.name == repository && spools[blob]?.tables[blob]?.held[0]?.offset != nil
     }
 
     /// Passes on the pieces in order, unverified. False if one of them did not arrive.
-    func read(_ blob: Digest, _ take: (_ bytes: [UInt8], _ offset: UInt64) async throws -> Void) async throws -> Bool {
-        guard let spool = spools[blob], let table = spool.tables[blob] else { return false }
+    func read(
+        _ blob: Digest, through bypass: SpoolBypass? = nil,
+        _ take: (_ bytes: [UInt8], _ offset: UInt64) async throws -> Void
+    ) async throws -> Bool {
+        guard let spool = spools[blob], let table = spool.tables[blob], !spool.hasGaps else { return false }
+        if let bypass { spool.attach(bypass) }
+        defer { bypass?.end() }
         for number in 0..<table.count {
-            let start: ContinuousClock.Instant = .now
-            while table.held[number]?.offset == nil, isPulling, !spool.isLost,
-                Self.keepsWaiting(after: .now - start, isCompleteOnPeer: spool.isCompleteOnPeer)
-            {
-                try await Task.sleep(for: Self.pollInterval)
-            }
-            guard let location = table.held[number], let offset = location.offset else { return false }
-            let range: Range<UInt64> = table.range(of: number)
-            let bytes: [UInt8] = try await spool.source.work.run {
-                try location.file.bytes(at: offset, count: range.count)
-            }
-            guard !spool.isLost else { return false }
-            try await take(bytes, range.lowerBound)
+            guard let bytes = try await piece(number, of: table, in: spool, bypass), !spool.isLost else { return false }
+            try await take(bytes, table.range(of: number).lowerBound)
         }
         return true
+    }
+
+    private func piece(
+        _ number: Int, of table: PieceTable, in spool: LayerSpool, _ bypass: SpoolBypass?
+    ) async throws -> [UInt8]? {
+        let start: ContinuousClock.Instant = .now
+        while true {
+            // It is read first, since the last piece may arrive just before the pull ends.
+            let mayArrive: Bool = isPulling && !spool.isLost
+            if let bytes = bypass?.take(number) { return bytes }
+            if let location = table.held[number], let offset = location.offset {
+                return try await spool.source.work.run {
+                    try location.file.bytes(at: offset, count: table.range(of: number).count)
+                }
+            }
+            guard mayArrive, Self.keepsWaiting(after: .now - start, isCompleteOnPeer: spool.isCompleteOnPeer) else {
+                return nil
+            }
+            try await Task.sleep(for: Self.pollInterval)
+        }
     }
 }

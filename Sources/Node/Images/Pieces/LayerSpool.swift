@@ -17,12 +17,19 @@ final class LayerSpool: PieceStore, PartProvider {
         var isLost: Bool = false
         var users: Int = 0
         var lastUse: ContinuousClock.Instant = .now
+        weak var bypass: SpoolBypass?
+        /// Pieces that went to the indexer instead of the file.
+        var bypassed: Set<Int> = []
+        var isRequestedByPeer: Bool = false
+        var hasFallenBehind: Bool = false
     }
 
     /// Number of late pieces after which the registry is asked first, since a pod waits for the image.
     static let maxLatePieces: Int = 2
     /// A smaller file may be dropped before the kernel writes it, and then costs the disk nothing.
     private static let minPacedSize: UInt64 = 256 << 20
+    /// Writeback begins `minPacedSize` behind. A disk that falls further behind is slower than the pull.
+    private static let maxBacklog = Int(minPacedSize) + 64 << 20
 
     let parts: PartSet
     /// The repository, with the digest of the manifest, from which pieces are fetched for peers.
@@ -32,6 +39,9 @@ final class LayerSpool: PieceStore, PartProvider {
     /// All pieces, one after the other.
     private let file: File
     private let writeback: PacedWriteback
+    /// Bytes that `writeback` has yet to write.
+    private let backlog = Monitor<Int>(0)
+    private let exceedsPageCache: Bool
     private let reservation: SpaceBudget.Reservation
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
     private let relays = SharedAllowance(12)
@@ -45,7 +55,13 @@ final class LayerSpool: PieceStore, PartProvider {
         self.parts = parts
         self.pieces = pieces
         self.file = file
-        writeback = PacedWriteback(file, threshold: Self.minPacedSize)
+        writeback = PacedWriteback(threshold: Self.minPacedSize) { [backlog] range throws(SystemError) in
+            try file.writeBack(range)
+            backlog.withLock { $0 -= range.count }
+        }
+        exceedsPageCache = pieces.layers.contains {
+            $0.size >= SpoolBypass.minLayerSize && SpoolBypass.exceedsPageCache($0.size)
+        }
         self.source = source.forOthers
         state = Mutex(State(residency: PartResidency(.active, count: parts.count)))
         tables = pieces.layers.reduce(into: [:]) { $0[$1.digest] = PieceTable($1) }
@@ -100,6 +116,28 @@ final class LayerSpool: PieceStore, PartProvider {
     /// The time of the last use; nil while it is in use.
     var unusedSince: ContinuousClock.Instant? { state.withLock { $0.users > 0 ? nil : $0.lastUse } }
 
+    // MARK: - For the indexer
+
+    /// Whether the pull would end sooner if the indexer took the pieces instead of the disk.
+    var delaysPull: Bool { exceedsPageCache && state.withLock { $0.hasFallenBehind } && !isShared }
+
+    private var isShared: Bool {
+        state.withLock { $0.isRequestedByPeer } || tables.values.contains(where: \.isFromPeers)
+    }
+
+    var hasGaps: Bool { state.withLock { !$0.bypassed.isEmpty } }
+
+    func attach(_ bypass: SpoolBypass) { state.withLock { $0.bypass = bypass } }
+
+    private func bypasses(_ piece: LayerPieces.Piece, in buffer: File) async -> Bool {
+        guard let bypass = state.withLock({ $0.bypass }), bypass.blob == piece.layer, !isShared else { return false }
+        // After a failure the piece is written, which reports the error.
+        let isPassed: Bool? = try? await bypass.pass(piece.number, isDiskSlow: delaysPull) {
+            try await source.work.run { try buffer.bytes(at: 0, count: piece.range.count) }
+        }
+        return isPassed == true
+    }
+
     // MARK: - PieceStore
 
     var isLost: Bool { state.withLock { $0.isLost } }
@@ -109,15 +147,30 @@ final class LayerSpool: PieceStore, PartProvider {
     func part(_ number: Int, of blob: Digest) -> PeerPart? { pieces.number(number, of: blob).map(parts.part) }
 
     func note(_ number: Int, of blob: Digest, isHere: Bool) {
-        if let number = pieces.number(number, of: blob) { state.withLock { $0.residency.note(number, isHere: isHere) } }
+        guard let number = pieces.number(number, of: blob) else { return }
+        state.withLock { $0.residency.note(number, isHere: isHere && !$0.bypassed.contains(number)) }
     }
 
     func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
-        guard !isLost, let piece = pieces.number(number, of: blob).map({ pieces.all[$0] }) else { return nil }
+        guard !isLost, let number = pieces.number(number, of: blob) else { return nil }
+        let piece: LayerPieces.Piece = pieces.all[number]
+        if isRequested, await bypasses(piece, in: buffer) {
+            state.withLock { _ = $0.bypassed.insert(number) }
+            reservation.release(UInt64(piece.range.count))
+            return nil
+        }
         do {
             try await source.work.run { [file, reservation] in
                 try reservation.checkRoom(for: UInt64(piece.range.count))
                 try file.writeAll(try buffer.bytes(at: 0, count: piece.range.count), at: piece.offset)
+            }
+            let isBehind: Bool = backlog.withLock { bytes in
+                bytes += piece.range.count
+                return bytes > Self.maxBacklog
+            }
+            state.withLock { state in
+                state.bypassed.remove(number)
+                if isBehind { state.hasFallenBehind = true }
             }
             try writeback.add(piece.offset..<piece.offset + UInt64(piece.range.count))
             reservation.release(UInt64(piece.range.count))
@@ -141,6 +194,7 @@ final class LayerSpool: PieceStore, PartProvider {
     func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer {
         let piece: LayerPieces.Piece = pieces.all[number]
         guard let table = tables[piece.layer] else { return .absent }
+        state.withLock { $0.isRequestedByPeer = true }
         let isWanted: Bool = state.withLock { $0.wanted.contains(piece.layer) }
         let answer: PartAnswer = await PieceDownload(table: table, store: self, source: source)
             .answer(piece.number, mayFetch: mayFetch, wait: wait, relays: isWanted ? relays : nil)

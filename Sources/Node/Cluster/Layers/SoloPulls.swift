@@ -1,0 +1,31 @@
+import ChunkCore
+import Gossip
+import Integrity
+import Synchronization
+
+/// Tells peers that this node downloads a layer without keeping its pieces, so that they wait for its index:
+/// docs/internals/formats/lazy.md, "Solo pulls". Thread-safe.
+package struct SoloPulls: Sendable {
+    let view: ClusterView
+    let trackers: Trackers
+
+    package func announce(_ layer: LayerKey) {
+        view.noteOwn(ofLayer: Self.id(layer), ContentRecord(.complete))
+        Task { await trackers.seek([Self.id(layer)]) }
+    }
+
+    package func withdraw(_ layer: LayerKey) { view.noteOwn(Self.id(layer), ContentRecord(.gone)) }
+
+    /// Those of the layers that a live peer has announced.
+    package func running(_ layers: [LayerKey]) async -> Set<LayerKey> {
+        let ids: [WireID] = layers.map(Self.id)
+        // Trackers do not repeat that a record is gone.
+        view.state.withLock { state in for id in ids { state.index.forgetHeard(id) } }
+        await trackers.seek(ids)
+        return Set(layers.filter { view.isCompleteOnPeer(Self.id($0)) })
+    }
+
+    private static func id(_ layer: LayerKey) -> WireID {
+        .metadata(WireID.document(.max, of: layer.name), key: layer.key)
+    }
+}

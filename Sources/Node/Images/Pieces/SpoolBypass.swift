@@ -1,0 +1,91 @@
+import ChunkCore
+import Cluster
+import ControlAPI
+import Glibc
+import LazyIndex
+import LinuxSystem
+import OCISpec
+
+/// Takes the pieces of a large layer to its upload in memory, so that they are not written to the disk:
+/// docs/internals/formats/lazy.md, "Solo pulls". Thread-safe.
+final class SpoolBypass: Sendable {
+    enum Decision { case pass, wait, write }
+
+    /// How far an upload has come. A value.
+    struct Progress {
+        /// The first piece that the upload has not taken.
+        var next: Int = 0
+        var isOver: Bool = false
+
+        /// - Parameter elapsed: since the upload began.
+        func decide(_ number: Int, isDiskSlow: Bool, elapsed: Duration) -> Decision {
+            guard !isOver, number >= max(next, keptPieces) else { return .write }
+            if number < next + window { return .pass }
+            return isDiskSlow && elapsed < grace + timePerPiece * next ? .wait : .write
+        }
+    }
+
+    /// A smaller layer would save less time than peers lose by waiting for its index.
+    static let minLayerSize: UInt64 = 512 << 20
+    /// The first 256 MiB stay for peers that begin at about the same time.
+    static let keptPieces: Int = 64
+    /// 64 MiB of memory.
+    static let window: Int = 16
+    /// About 40 MB/s, the rate of a pull that writes both files and pieces to a cloud disk.
+    private static let timePerPiece: Duration = .milliseconds(100)
+    private static let grace: Duration = .seconds(2)
+    private static let pollInterval: Duration = .milliseconds(10)
+
+    let blob: Digest
+    private let start: ContinuousClock.Instant = .now
+    private let state = Monitor<(progress: Progress, pieces: [Int: [UInt8]])>((Progress(), [:]))
+    private let onPass: @Sendable () -> Void
+
+    init(_ blob: Digest, onPass: @escaping @Sendable () -> Void) {
+        self.blob = blob
+        self.onPass = onPass
+    }
+
+    /// False if the piece has to be written.
+    func pass(_ number: Int, isDiskSlow: Bool, bytes: () async throws -> [UInt8]) async throws -> Bool {
+        while true {
+            switch state.withLock({ $0.progress }).decide(number, isDiskSlow: isDiskSlow, elapsed: .now - start) {
+            case .write: return false
+            case .wait: try await Task.sleep(for: Self.pollInterval)
+            case .pass:
+                let piece: [UInt8] = try await bytes()
+                state.withLock { $0.pieces[number] = piece }
+                onPass()
+                return true
+            }
+        }
+    }
+
+    /// Notes that the upload has reached this piece. Nil unless it was passed.
+    func take(_ number: Int) -> [UInt8]? {
+        state.withLock { state in
+            state.progress.next = number
+            return state.pieces.removeValue(forKey: number)
+        }
+    }
+
+    func end() { state.withLock { $0 = (Progress(isOver: true), [:]) } }
+
+    /// Whether the pieces and files of a layer are more than the kernel leaves unwritten. Otherwise no start waits for them.
+    static func exceedsPageCache(_ size: UInt64, vmstat: [UInt8]? = try? readProcFile("/proc/vmstat")) -> Bool {
+        let words: [Substring] = String(decoding: vmstat ?? [], as: UTF8.self).split(whereSeparator: \.isWhitespace)
+        let pages: UInt64? = words.drop { $0 != "nr_dirty_background_threshold" }.dropFirst().first
+            .flatMap { UInt64($0) }
+        return size / UInt64(getpagesize()) * 3 > pages ?? 0
+    }
+}
+
+extension ResolvedManifest {
+    /// The key of a layer that a node may pull solo, because others can use its index afterwards.
+    func soloKey(of layer: OCIImage.Layer) -> LayerKey? {
+        let isEligible: Bool =
+            layer.descriptor.size >= SpoolBypass.minLayerSize && layer.mayBeLazy
+            && fullReasons[layer.diffID] == .noIndex
+        return isEligible ? layerKeys[layer.pair] : nil
+    }
+}
