@@ -50,6 +50,21 @@ import Testing
         }
     }
 
+    /// Dropping them would queue all dirty pages at once, and the start would wait for the disk.
+    @Test func aNewLayerKeepsItsPages() throws {
+        // Another program may drop all caches at any moment.
+        let isKept = try (0..<3).contains { attempt in
+            let store = try Store(root: scratch.appending("gate-\(attempt)"), kept: [:]) { _, _ in }
+            let draft = try store.layers.begin(layer)
+            try archive.withUnsafeBytes { try draft.append($0) }
+            let index = try draft.finish()
+            try File(path: store.directory.layer(layer).staged.path + "/data", flags: O_RDONLY).writeBack()
+            let data = try #require(try store.layers.add(draft, index)).data
+            return try data.cachedRanges() == [0..<data.size()]
+        }
+        #expect(isKept)
+    }
+
     /// Pieces of 16 MiB have more chunks than can be under way at once.
     @Test(arguments: [300_001, 16 << 20], [HashingMode.single, .batched])
     func chunksThatAreWrittenInParallelMatchTheirIndexAndTheArchive(pieceSize: Int, hashing: HashingMode) throws {

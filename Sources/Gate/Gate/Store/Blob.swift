@@ -82,7 +82,7 @@ final class Blob: Sendable {
     /// if there are any: the file may be marked by now.
     init(
         directory: File, path: String, key: ResidencyMap.Key, kept: (data: File?, reader: File?),
-        isAttested: Bool = false
+        isAttested: Bool = false, keepsPages: Bool = false
     ) throws(StoreError) {
         attested = Atomic(isAttested)
         self.key = key
@@ -109,7 +109,7 @@ final class Blob: Sendable {
         touched = ResidentSet(capacity: boundaries.count)
         durable = Mutex(Durable(map: map, isMapAhead: missing > 0, fullyCached: map.isComplete))
         // A predecessor may have ended between a failed sync and the cleaning up in `beginWrite`.
-        if !map.isComplete { data.dropCache() }
+        if !map.isComplete, !keepsPages { data.dropCache() }
     }
 
     /// Removes the bits of chunks where the file has holes, which would be read as zeros; returns how many. The bytes

@@ -81,7 +81,9 @@ final class BlobStore: Sendable {
     }
 
     /// An open blob, which is opened if needed.
-    func blob(_ key: ResidencyMap.Key) throws(StoreError) -> Blob {
+    func blob(_ key: ResidencyMap.Key) throws(StoreError) -> Blob { try open(key, keepsPages: false) }
+
+    private func open(_ key: ResidencyMap.Key, keepsPages: Bool) throws(StoreError) -> Blob {
         let name: String = StoreDirectory.name(key)
         if let open = blobs.withLock({ $0[name] }) { return open }
         let path = directory.blob(key)
@@ -89,7 +91,8 @@ final class BlobStore: Sendable {
         let folder = try attempt("open blob \(key.blob)") { () throws(SystemError) in try Directory.open(path) }
         let files = try files(kept.withLock { ($0[names.data], $0[names.reader]) }, of: path)
         let blob = try Blob(
-            directory: folder, path: path, key: key, kept: files, isAttested: trust.isAttested(blob: key))
+            directory: folder, path: path, key: key, kept: files, isAttested: trust.isAttested(blob: key),
+            keepsPages: keepsPages)
         if blob.data !== files.0 || blob.reader !== files.1 {
             try attempt("pass blob \(key.blob) to the supervisor") { () throws(SystemError) in
                 try keep(names.data, blob.data)
@@ -131,7 +134,8 @@ final class BlobStore: Sendable {
             try StoreFiles.commit(path)
         }
         _ = forget(StoreDirectory.name(key))
-        let blob = try blob(key)
+        // Dropping an archive's pages would queue them all for the disk, ahead of the container's start.
+        let blob: Blob = try open(key, keepsPages: index.file == nil)
         blob.noteWritten()
         return blob
     }
