@@ -436,7 +436,7 @@ struct UserNamespaceSnapshotTests {
                     options: [
                         "index=off", "xino=on", "metacopy=on", "uidmap=0:200000:65536", "gidmap=0:300000:65536",
                         "workdir=/s/4/work",
-                        "upperdir=/s/4/fs", "lowerdir=/m/4/k/0a0a:/m/4/i",
+                        "upperdir=/s/4/fs", "lowerdir=/m/4/plain/0a0a:/m/4/i",
                     ])
             ])
         #expect(rig.host.state.withLock { $0.roots } == [4: 200_000])
