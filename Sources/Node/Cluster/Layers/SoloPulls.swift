@@ -16,13 +16,17 @@ package struct SoloPulls: Sendable {
 
     package func withdraw(_ layer: LayerKey) { view.noteOwn(Self.id(layer), ContentRecord(.gone)) }
 
-    /// Those of the layers that a live peer has announced.
-    package func running(_ layers: [LayerKey]) async -> Set<LayerKey> {
+    /// Those of the layers that a live peer has announced, each with that peer.
+    package func running(_ layers: [LayerKey]) async -> [LayerKey: NodeName] {
         let ids: [WireID] = layers.map(Self.id)
         // Trackers do not repeat that a record is gone.
         view.state.withLock { state in for id in ids { state.index.forgetHeard(id) } }
         await trackers.seek(ids)
-        return Set(layers.filter { view.isCompleteOnPeer(Self.id($0)) })
+        return layers.reduce(into: [:]) { found, layer in
+            found[layer] =
+                view.state.withLock { $0.index.standings(of: Self.id(layer)) }
+                .first { $0.name != view.own && $0.record.state != .registered }?.name
+        }
     }
 
     private static func id(_ layer: LayerKey) -> WireID {

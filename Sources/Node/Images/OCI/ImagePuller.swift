@@ -74,21 +74,32 @@ struct ImagePuller {
         guard !keys.isEmpty, offers != nil, !manifest.request.isRetention, let cluster = dependencies.cluster,
             !cluster.isAlone
         else { return manifest }
-        let running: Set<LayerKey> = await cluster.soloPulls.running(keys)
-        let bytes: UInt64 = missing.filter { $0.key.map(running.contains) == true }.map(\.size).reduce(0, +)
+        let running: [LayerKey: NodeName] = await cluster.soloPulls.running(keys)
+        let bytes: UInt64 = missing.filter { $0.key.map(running.keys.contains) == true }.map(\.size).reduce(0, +)
         guard 4 * bytes >= missing.map(\.size).reduce(0, +) else { return manifest }
         // A peer may be slow or lie, so the wait ends when the layers should have arrived at 10 MB/s.
         let seconds: UInt64 = min(bytes / 10_000_000, 600)
         let end: ContinuousClock.Instant = .now + .seconds(seconds)
         dependencies.logger.info(
             "waiting for the index of a peer's solo pull",
-            metadata: ["manifest": "\(manifest.digest)", "bytes": "\(bytes)", "timeoutSeconds": "\(seconds)"])
+            metadata: [
+                "manifest": "\(manifest.digest)", "bytes": "\(bytes)", "timeoutSeconds": "\(seconds)",
+                "peers": "\(Set(running.values).sorted().map { "\($0)" }.joined(separator: ","))",
+            ])
         // Even if all nodes wait, a tracker gets about 500 requests per second.
         let pause: Duration = max(.milliseconds(500), .milliseconds(2) * cluster.memberCount)
         repeat {
             try await Task.sleep(for: pause * Double.random(in: 0.75...1.25))
-        } while await !cluster.soloPulls.running(Array(running)).isEmpty && .now < end
-        return await indexes.indexed(await loader.located(manifest))
+        } while await !cluster.soloPulls.running(Array(running.keys)).isEmpty && .now < end
+        let hasTimedOut: Bool = .now >= end
+        let indexed: ResolvedManifest = await indexes.indexed(await loader.located(manifest))
+        dependencies.logger.info(
+            "wait for a peer's solo pull ended",
+            metadata: [
+                "manifest": "\(manifest.digest)", "timedOut": "\(hasTimedOut)",
+                "layersToDownload": "\(indexed.missingDiffIDs.count)",
+            ])
+        return indexed
     }
 
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
