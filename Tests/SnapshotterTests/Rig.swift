@@ -127,10 +127,10 @@ final class ScriptedHost: SnapshotHost {
     }
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool) {
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup) {
         try attempt { state in
             state.skeletonWaits.append(mayWait)
-            return (state.skeletons, false)
+            return (state.skeletons, .eitherWay)
         }
     }
     func map(

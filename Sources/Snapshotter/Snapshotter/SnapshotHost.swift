@@ -40,10 +40,9 @@ package protocol SnapshotHost: PullHost {
     /// - Parameter isEscaped: whether only overlayfs finds the skeleton there. Other programs find an empty directory.
     func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String
     /// Builds the skeletons of mounted layers. Without `mayWait` it takes at most a second or two.
-    /// - Returns: also whether a directory of the stack has /etc/passwd or /etc/group without its data.
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool)
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup)
     /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
@@ -82,4 +81,13 @@ package enum ChainMatch: Equatable, Sendable {
     case part
     /// It does not follow from the image's content.
     case wrong
+}
+
+/// How containerd 2.3 can read the /etc/passwd and /etc/group of a stack.
+package enum UserLookup: Sendable {
+    case eitherWay
+    /// A directory has one of them without its data.
+    case mounted
+    /// In a mounted overlay, containerd rejects most absolute links.
+    case unmounted
 }

@@ -121,13 +121,13 @@ struct SnapshotNode: SnapshotHost {
 
     func awaitSkeletons(
         of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, lacksUserData: Bool) {
+    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup) {
         guard
-            case .reply(_, let value, let dataless) = try await ask(
+            case .reply(_, let value, let report) = try await ask(
                 .awaitSkeletons(stack, mayWait: mayWait), within: Self.slowCall),
             let state = GateProtocol.SkeletonState(rawValue: value)
         else { throw Self.unexpected }
-        return (state, !dataless.isEmpty)
+        return (state, report.isEmpty ? .eitherWay : report == "/" ? .unmounted : .mounted)
     }
 
     func map(

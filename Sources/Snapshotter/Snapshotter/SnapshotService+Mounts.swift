@@ -32,14 +32,14 @@ extension SnapshotService {
         let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
         let client = SnapshotClient(of: record)
         var skeletons: GateProtocol.SkeletonState? = isAboveMounts ? .unsupported : nil
-        var needsRealMount: Bool = false
+        var users: UserLookup = .eitherWay
         if isAboveMounts, client != .unpacker {
             let ids = Array(([record.id] + below.lowers).suffix(SnapshotLedger.maxDepth))
             // containerd holds a lock during `Prepare` and `View`. BuildKit waits when it uses the mount.
             let found = try await host.awaitSkeletons(
                 of: GateProtocol.Stack(lowers: ids, image: below.image), mayWait: !isNew && client != .buildKit)
             skeletons = found.state
-            needsRealMount = found.lacksUserData
+            users = found.users
         }
         let isSupported: Bool = skeletons == .ready || skeletons == .missing
         // The directory is made after the image is mounted, since it may have to look like the image's root.
@@ -76,8 +76,8 @@ extension SnapshotService {
             let mapped: UInt64? = namespace == nil ? nil : record.id
             // containerd 2.3 reads /etc/passwd from these directories, and a skeleton's has no data. Some earlier versions
             // open each directory to map it, and must find the skeleton.
-            let isEscaped: Bool = namespace == nil
-            needsRealMount = needsRealMount || !isEscaped
+            let isEscaped: Bool = namespace == nil || users == .unmounted
+            if !isEscaped { users = .mounted }
             let all: [String] = zip(names, lowers).flatMap { name, lower in
                 name.map { [host.directory(ofSkeleton: $0, mappedFor: mapped, isEscaped: isEscaped), lower] } ?? [lower]
             }
@@ -92,7 +92,7 @@ extension SnapshotService {
         }
         return [
             SnapshotMount.of(record.kind, directory: directory, lowers: lowers, skeletons: skeletons, in: namespace)
-        ] + (needsRealMount && !isNew && record.kind == .active ? [.noOperation] : [])
+        ] + (users == .mounted && !isNew && record.kind == .active ? [.noOperation] : [])
     }
 
     private static func stranded(_ image: SnapshotRecord.Image) -> SnapshotError {

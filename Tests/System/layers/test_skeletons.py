@@ -180,6 +180,20 @@ def test_users_after_chmod(scene, host, name):
         rig.run(*ctr(containerd, "label", built.chains[-1], "containerd.io/gc.root="))
 
 
+@pytest.mark.healthy
+def test_users_behind_an_absolute_link(scene, host):
+    """containerd 2.3 follows such a link only if it does not have to mount the overlay."""
+    link = tarfile.TarInfo("etc")
+    link.type, link.linkname = tarfile.SYMTYPE, "/real"
+    files = Layer.of_files({"real/passwd": b"app:x:1234:1235::/:/busybox\n", "real/group": b"app:x:1235:\n"})
+    image = scene.image(scene.base(), files, Layer.of_entries([(link, b"")]), is_indexed=True, User="app")
+    for containerd in (scene.baseline, host.containerd):
+        containerd.pull(image)
+        for has_user_namespace in user_namespaces():
+            with containerd.container(image, has_user_namespace=has_user_namespace) as container:
+                assert containerd.execute(container, "/busybox", "id") == "uid=1234(app) gid=1235(app) groups=1235(app)\n"
+
+
 def test_mount_of_buildkit_outlives_the_worker(scene, host):
     """BuildKit asks once for a snapshot's mount, and keeps the answer."""
     image = pull(scene, host)

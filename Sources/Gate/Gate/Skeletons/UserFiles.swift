@@ -27,16 +27,21 @@ struct UserFiles {
     /// The uppermost first.
     let layers: [Layer]
 
-    /// A snapshot because of which only a mounted overlay may show the content of one of the files.
-    var snapshotWithoutData: UInt64? { Self.paths.compactMap(snapshot(withoutDataOf:)).first }
+    /// The message of the reply to `awaitSkeletons`: docs/internals/formats/gate-protocol.md.
+    var report: String {
+        var leavesRoot: Bool = false
+        let dataless: [UInt64] = Self.paths.compactMap { snapshot(withoutDataOf: $0, &leavesRoot) }
+        return dataless.first?.description ?? (leavesRoot ? "/" : "")
+    }
 
-    private func snapshot(withoutDataOf path: String) -> UInt64? {
+    /// A snapshot because of which only a mounted overlay may show the file's content.
+    private func snapshot(withoutDataOf path: String, _ leavesRoot: inout Bool) -> UInt64? {
         var todo: [String] = Self.reversedNames(path)
         var way: [String] = []
         for _ in 0..<Self.maxSteps {
             guard let name = todo.popLast() else { return nil }
             if name == ".." {
-                _ = way.popLast()
+                if way.popLast() == nil { leavesRoot = true }
                 continue
             }
             switch entry(name, in: (["."] + way).joined(separator: "/")) {
@@ -44,7 +49,10 @@ struct UserFiles {
             case .plain: way.append(name)
             case .dataless(let snapshot): return snapshot
             case .link(let target):
-                if target.utf8.first == UInt8(ascii: "/") { way = [] }
+                if target.utf8.first == UInt8(ascii: "/") {
+                    way = []
+                    leavesRoot = true
+                }
                 todo += Self.reversedNames(target)
             }
         }

@@ -124,7 +124,7 @@ final class SnapshotterServer: Sendable {
         case .awaitSkeletons(let stack, let mayWait):
             let users: UserFiles = layers.links.userFiles(of: stack)
             return layers.skeletons.require(layers.links.skeletons(of: stack), mayWait: mayWait) {
-                answer(.reply(errno: 0, value: $0.rawValue, message: users.snapshotWithoutData?.description ?? ""))
+                answer(.reply(errno: 0, value: $0.rawValue, message: users.report))
             }
         case .showSnapshot(let id, _, _):
             do throws(SystemError) { return answer(.done(try layers.show(id, request) ? 1 : 0)) } catch {
