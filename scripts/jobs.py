@@ -125,7 +125,7 @@ TEST = [
     Job("chaos", 130, "Tests/Chaos/run --seconds 60 --longest 2", ROOT),
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
-    Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py --rounds 2", ROOT),
+    Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py Tests/System/tenants/test_native_removal.py --rounds 2", ROOT),
     Job("sources", 190, f"{PYTEST}/tenants/test_sources.py", ROOT, waits=True),
     Job("agent-outages-2.1", 180, f"{PYTEST}/agent_outages", ROOT, waits=True),
     Job("layers", 200, f"{PYTEST}/layers", ROOT),

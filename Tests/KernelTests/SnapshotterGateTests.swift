@@ -86,6 +86,27 @@ struct SnapshotterGateTests {
         #expect(errno(try agent.ask(.removeImage(manifest: image.digest))) == 0)
     }
 
+    @Test func aContainerStartsWhileTheGateWaitsForItsDisk() throws {
+        let tree = try scratch.makeDirectory("tree")
+        try Directory.replaceFile(tree + "/file", [UInt8](repeating: 1, count: 70_000))
+        let image = try GateImage(tree: tree, in: scratch)
+        let gate = try RunningGate(scratch)
+        let (agent, client) = (try gate.connect(), try gate.connectSnapshotter())
+        let open = GateProtocol.Request.openImage(manifest: image.digest, mount: true, blobCount: 0)
+        _ = try agent.open(image, mount: false)
+        let mounted = try client.ask(open)
+        // A lease delays every open of the manifest by 45 s, which is longer than `ask` waits.
+        let manifest = try File(path: "\(gate.state)/gate/images/\(image.digest.hex)/manifest", flags: O_RDONLY)
+        let (setSignal, setLease, getLease): (Int32, Int32, Int32) = (10, 1024, 1025)
+        try #require(fcntl(manifest.descriptor, setSignal, SIGURG) == 0)
+        try #require(Wait.until(.seconds(20)) { fcntl(manifest.descriptor, setLease, F_WRLCK) == 0 })
+        defer { _ = fcntl(manifest.descriptor, setLease, F_UNLCK) }
+        try client.send(.openImage(manifest: image.digest, mount: false, blobCount: 0))
+        try #require(Wait.until(.seconds(20)) { fcntl(manifest.descriptor, getLease) != F_WRLCK })
+        #expect(try client.ask(open) == mounted)
+        #expect(errno(try client.ask(.checkChain(manifest: image.digest, chains: [image.digest]))) == EINVAL)
+    }
+
     @Test func aFileInThePlaceOfContainerdsSocketIsKept() throws {
         let path = try scratch.makeDirectory("etc") + "/config.toml"
         try Directory.replaceFile(path, [1])

@@ -12,17 +12,10 @@ final class GateLink: Sendable {
         let deadline: Monotonic
     }
 
-    /// A native image that the gate keeps mounted for this connection.
-    struct Held {
-        /// The chain ID of its last layer; nil until a snapshot has that name.
-        var chain: Digest?
-    }
-
     private struct State {
         var socket: PacketSocket?
         var next: UInt32 = 1
         var calls: [UInt32: Call] = [:]
-        var held: [Digest: Held] = [:]
     }
 
     /// Limit of calls under way at once. containerd has some dozens.
@@ -81,12 +74,6 @@ final class GateLink: Sendable {
     }
 
     static let unavailable = SnapshotError(.unavailable, "no connection to chunkgate: check that it is running")
-
-    /// Not nil if the gate keeps an image mounted for this connection, so that it need not be asked again.
-    func held(_ image: Digest) -> Held? { state.withLock { $0.held[image] } }
-    func hold(_ image: Digest) { state.withLock { $0.held[image] = $0.held[image] ?? Held() } }
-    func note(chain: Digest, of image: Digest) { state.withLock { $0.held[image]?.chain = chain } }
-    func release(_ image: Digest) { state.withLock { $0.held[image] = nil } }
 
     // MARK: - The connection
 

@@ -150,16 +150,11 @@ struct SnapshotNode: SnapshotHost {
     // MARK: - Native images
 
     func match(_ chains: [Digest], with manifest: Digest) async throws(SnapshotError) -> ChainMatch {
-        guard let last = chains.last, chains.count <= GateProtocol.maxNativeLayers else { return .wrong }
-        // The gate may be busy with another image for seconds, and a container's start must not wait for that.
-        if gate.held(manifest)?.chain == last { return .whole }
+        guard !chains.isEmpty, chains.count <= GateProtocol.maxNativeLayers else { return .wrong }
         let answer = try await gate.ask(.checkChain(manifest: manifest, chains: chains), within: Self.slowCall)
         guard case .reply(let errno, let layersAbove, let message) = answer else { throw Self.unexpected }
         switch Int32(truncatingIfNeeded: errno) {
-        case 0 where layersAbove == 0:
-            gate.note(chain: last, of: manifest)
-            return .whole
-        case 0: return .part
+        case 0: return layersAbove == 0 ? .whole : .part
         case EINVAL: return .wrong
         case ENOENT: throw SnapshotError(.notFound, "chunkgate: \(message)")
         default: throw SnapshotError(.unavailable, "chunkgate: \(message)")
@@ -176,13 +171,11 @@ struct SnapshotNode: SnapshotHost {
     }
 
     func keepMounted(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
-        guard gate.held(image.manifest) == nil else { return }
         let answer = try await ask(
             .openImage(manifest: image.manifest, mount: true, blobCount: 0), within: Self.slowCall)
         guard case .image(let info) = answer, info.manifest == image.manifest, info.mounted else {
             throw Self.unexpected
         }
-        gate.hold(image.manifest)
     }
 
     /// Nil when the image is not on the node.
@@ -204,7 +197,6 @@ struct SnapshotNode: SnapshotHost {
     }
 
     func release(_ image: SnapshotRecord.Image) async throws(SnapshotError) {
-        gate.release(image.manifest)
         try await askIfPresent(.closeImage(manifest: image.manifest))
     }
 }

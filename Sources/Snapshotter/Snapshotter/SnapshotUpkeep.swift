@@ -67,7 +67,8 @@ struct SnapshotUpkeep {
     func resume() async {
         state.retry.withLock { $0.take()?.cancel() }
         do {
-            for image in try await ledger.nativeImages() {
+            // containerd may remove an image while earlier ones are mounted.
+            for image in try await ledger.nativeImages() where try await ledger.hasSnapshots(of: image) {
                 do throws(SnapshotError) { try await host.keepMounted(image) } catch {
                     logger.warning(
                         "an image used by containers is not mounted",

@@ -5,8 +5,8 @@ import LinuxSystem
 import Synchronization
 
 /// Carries out chunksnap's requests for images and layers, and keeps chunkd from taking them away: between the answer
-/// to containerd and containerd's own mount, nothing else shows that they are needed. All calls except `forgetAll` come on
-/// the admin thread.
+/// to containerd and containerd's own mount, nothing else shows that they are needed. All calls except `forgetAll` and
+/// `answerAtOnce` come on the admin thread.
 final class PullCoordinator: Sendable {
     private let images: ImageAdmin
     private let layers: SnapshotLayers
@@ -15,25 +15,47 @@ final class PullCoordinator: Sendable {
     private let counters: GateCounters
     private let log: GateLog
     /// The native images that are mounted for containerd.
-    private let held = Mutex<Set<Digest>>([])
+    private let held = Mutex<[Digest: (info: GateProtocol.ImageInfo, digests: ManifestDigests)]>([:])
 
     init(images: ImageAdmin, layers: SnapshotLayers, outbox: Outbox, counters: GateCounters, log: GateLog) {
         (self.images, self.layers, self.outbox, self.counters, self.log) = (images, layers, outbox, counters, log)
     }
 
     /// Forgets all native images. A chunksnap that has just connected names again those that it needs.
-    func forgetAll() { held.withLock { $0 = [] } }
+    func forgetAll() { held.withLock { $0 = [:] } }
 
     /// The refusal of a request of chunkd; nil when the request may be carried out.
     func refusal(of request: GateProtocol.Request) -> GateProtocol.Event? {
         switch request {
         case .closeImage(let digest), .removeImage(let digest):
             let isNeeded: Bool =
-                held.withLock { $0.contains(digest) } || images.store.pulls.table.withLock { $0[digest] != nil }
+                held.withLock { $0[digest] != nil } || images.store.pulls.table.withLock { $0[digest] != nil }
                 || images.store.chain(of: digest) != nil
             return isNeeded ? .refused(EBUSY, "image \(digest) is mounted for containerd") : nil
         default: return nil
         }
+    }
+
+    /// Answers from memory, since the admin thread may be busy with another image for seconds and a container's start
+    /// must not wait for that. Nil if the request has to be queued.
+    func answerAtOnce(_ request: GateProtocol.Request) -> GateProtocol.Event? {
+        switch request {
+        case .mountLayers(let ids): return layers.promise(ids).map { .done(UInt64($0)) }
+        case .openImage(let digest, mount: true, _):
+            return held.withLock { $0[digest]?.info }.flatMap { Mount.isMountPoint($0.path) ? .image($0) : nil }
+        case .checkChain(let digest, let chains):
+            return held.withLock { $0[digest]?.digests }.map { Self.check(chains, in: $0, of: digest) }
+        case .closeImage(let digest):
+            // Later requests for the image queue behind this one.
+            held.withLock { $0[digest] = nil }
+            return nil
+        default: return nil
+        }
+    }
+
+    private static func check(_ chains: [Digest], in digests: ManifestDigests, of image: Digest) -> GateProtocol.Event {
+        ChainID.layersAbove(chains, in: digests).map { .done(UInt64($0)) }
+            ?? .refused(EINVAL, "image \(image) has other layers")
     }
 
     func carryOut(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
@@ -57,9 +79,7 @@ final class PullCoordinator: Sendable {
             return .image(try open(digest, mount: mount))
         case .checkChain(let digest, let chains):
             try requireNative(digest)
-            let digests: ManifestDigests = try images.store.records.manifestDigests(of: digest)
-            return ChainID.layersAbove(chains, in: digests).map { .done(UInt64($0)) }
-                ?? .refused(EINVAL, "image \(digest) has other layers")
+            return Self.check(chains, in: try images.store.records.manifestDigests(of: digest), of: digest)
         case .closeImage(let digest):
             try requireNative(digest)
             try close(digest)
@@ -101,14 +121,14 @@ final class PullCoordinator: Sendable {
             info = try images.reports.info(image)
             outbox.send(.image(info))
         }
-        held.withLock { _ = $0.insert(digest) }
+        held.withLock { $0[digest] = (info, image.digests) }
         layers.skeletons.note(image, as: .image(digest))
         layers.skeletons.begin(.image(digest))
         return info
     }
 
     private func close(_ digest: Digest) throws(StoreError) {
-        held.withLock { _ = $0.remove(digest) }
+        held.withLock { $0[digest] = nil }
         defer { layers.skeletons.release(.image(digest)) }
         try images.mounts.unmount(digest, despiteCopies: true)
         _ = images.mounts.detachCopies(of: digest)

@@ -101,9 +101,7 @@ final class SnapshotterServer: Sendable {
     private func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) {
         let isQueued: Bool
         let layers: SnapshotLayers = gate.snapshotLayers
-        if case .mountLayers(let ids) = request, let incomplete: Int = layers.promise(ids) {
-            return answer(.done(UInt64(incomplete)))
-        }
+        if let known: GateProtocol.Event = gate.containerImages.answerAtOnce(request) { return answer(known) }
         switch request {
         case .openImage, .closeImage, .checkChain, .findLayer, .addLayer, .mountLayers, .endPull:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
