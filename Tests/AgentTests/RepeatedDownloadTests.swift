@@ -98,7 +98,7 @@ import Testing
             var pulled = try await pull.bytes(of: 0)
             if hasPeer { _ = await spool.read(0, mayFetch: false, wait: .zero) }
             let passes = Monitor(0)
-            let bypass = SpoolBypass(blob) { passes.withLock { $0 += 1 } }
+            let bypass = SpoolBypass(blob, clock: { .zero }) { _ in passes.withLock { $0 += 1 } }
             let isComplete = try await ArrivingLayers([blob: spool]).read(blob, through: bypass) { bytes, offset in
                 #expect(SHA256.hash(bytes) == SHA256.hash(pulled))
                 let next = Int(offset / LayerPieces.size) + 1

@@ -2,6 +2,8 @@
 
 import concurrent.futures
 import contextlib
+import json
+import time
 
 import pytest
 import rig
@@ -57,6 +59,27 @@ def test_late_peer_waits_for_the_index(scene, image):
         pass
     equal([scene.run(node, image) for node in scene.nodes], [["download"], ["lazy"], ["lazy"]])
     assert copies(scene, image) <= 1.05
+
+
+def test_slow_pull_releases_its_peer(scene, image):
+    """The first node's image also has a layer that trickles."""
+    (first, second, _), (layer,), slow, before = scene.nodes, image.layers, scene.layer(400 * MEBIBYTE), uploaded(scene)
+    with concurrent.futures.ThreadPoolExecutor(2) as pool, contextlib.ExitStack() as held:
+        pieces = [held.enter_context(contextlib.ExitStack()) for _ in range(99)]
+        for number, piece in enumerate(pieces):
+            piece.enter_context(scene.registry.holding_piece(slow, number * PIECE))
+        with until_logged(first, "solo pull: pieces"), scene.registry.holding_piece(layer, PIECE):
+            pull = pool.submit(first.containerd.pull, scene.image("private/solo", layer, slow))
+            rig.until(TIMEOUT, "the upload begins", lambda: uploaded(scene) > before)
+        waiting = pool.submit(second.containerd.pull, image)
+        while pieces and not waiting.done():
+            pieces.pop(0).close()
+            time.sleep(2)
+        waiting.result(0)
+    pull.result()
+    ends = [line for line in second.log("chunkd").splitlines() if "solo pull ended" in line and image.manifest in line]
+    assert [json.loads(line)["timedOut"] for line in ends] == ["false"]
+    scene.run(second, image)
 
 
 def test_indexer_loses_the_upload(scene, image):

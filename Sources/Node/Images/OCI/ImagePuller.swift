@@ -77,8 +77,8 @@ struct ImagePuller {
         let running: [LayerKey: NodeName] = await cluster.soloPulls.running(keys)
         let bytes: UInt64 = missing.filter { $0.key.map(running.keys.contains) == true }.map(\.size).reduce(0, +)
         guard 4 * bytes >= missing.map(\.size).reduce(0, +) else { return manifest }
-        // A peer may be slow or lie, so the wait ends when the layers should have arrived at 10 MB/s.
-        let seconds: UInt64 = min(bytes / 10_000_000, 600)
+        // A slow peer withdraws its record, but it may also hang or lie.
+        let seconds: Int64 = min((SpoolBypass.allowance(for: bytes) + SpoolBypass.maxFollowUp).components.seconds, 600)
         let end: ContinuousClock.Instant = .now + .seconds(seconds)
         dependencies.logger.info(
             "waiting for the index of a peer's solo pull",

@@ -56,8 +56,6 @@ package final class IndexOffers: Sendable {
     private static let minEarlySize: UInt64 = 32 << 20
     /// Time after a pull that needed all cores in which they are left to the container's start.
     private static let startTime: Duration = .seconds(2)
-    /// Longest time after a solo pull in which peers wait for its index.
-    private static let maxIndexingTime: Duration = .seconds(30)
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
@@ -170,13 +168,16 @@ package final class IndexOffers: Sendable {
 
     /// From its first piece, peers are told to wait, until the image is indexed and has had time to be announced.
     private func bypass(_ blob: Digest, _ key: LayerKey, of image: Digest, during pull: ArrivingLayers) -> SpoolBypass {
-        SpoolBypass(blob) { [self] in
+        SpoolBypass(blob) { [self] bypass in
             soloPulls.begin(key.name) {
                 self.exchange.cluster.soloPulls.announce(key)
                 defer { self.exchange.cluster.soloPulls.withdraw(key) }
                 self.node.logger.info("solo pull: pieces go only to the indexer", metadata: ["blob": "\(blob)"])
-                while pull.isAdvancing { try await Task.sleep(for: ArrivingLayers.pollInterval) }
-                _ = try await self.offers.running[image]?.wait(atMost: Self.maxIndexingTime)
+                guard try await bypass.endsInTime(pull) else {
+                    return self.node.logger.info(
+                        "solo pull is slow: peers no longer wait", metadata: ["blob": "\(blob)"])
+                }
+                _ = try await self.offers.running[image]?.wait(atMost: SpoolBypass.maxFollowUp)
                 try await Task.sleep(for: Self.startTime)
             }
         }

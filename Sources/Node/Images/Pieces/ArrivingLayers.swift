@@ -34,9 +34,6 @@ final class ArrivingLayers: Sendable {
     var isPulling: Bool { !isOver.withLock { $0 } }
     func endPull() { isOver.withLock { $0 = true } }
 
-    /// Whether the pull has neither ended nor stopped getting pieces.
-    var isAdvancing: Bool { isPulling && .now - (lastProgress.withLock { $0 } ?? .now) < Self.maxGap }
-
     func isDelayedByDisk(_ blob: Digest) -> Bool { spools[blob]?.delaysPull == true }
 
     func hasBegun(_ blob: Digest, from repository: String) -> Bool {

@@ -16,10 +16,21 @@ final class SpoolBypass: Sendable {
         /// The first piece that the upload has not taken.
         var next: Int = 0
         var isOver: Bool = false
+        /// When the upload would have reached `next` at the minimum rate. A fast start earns no credit.
+        var due: Duration = .zero
 
-        /// - Parameter elapsed: since the upload began.
+        /// Once true, it stays true. All times count from the upload's start.
+        func isTooSlow(elapsed: Duration) -> Bool { elapsed - due > maxLag }
+
+        mutating func reach(_ number: Int, elapsed: Duration) {
+            if !isTooSlow(elapsed: elapsed) { due = min(elapsed, due + timePerPiece * (number - next)) }
+            next = number
+        }
+
         func decide(_ number: Int, isDiskSlow: Bool, elapsed: Duration) -> Decision {
-            guard !isOver, number >= max(next, keptPieces) else { return .write }
+            // A pull that is about to become too slow would only leave gaps for its peers.
+            let isInTime: Bool = elapsed - due <= (isDiskSlow ? maxLag : maxLag / 2)
+            guard !isOver, isInTime, number >= max(next, keptPieces) else { return .write }
             if number < next + window { return .pass }
             return isDiskSlow && elapsed < grace + timePerPiece * next ? .wait : .write
         }
@@ -34,28 +45,32 @@ final class SpoolBypass: Sendable {
     /// About 40 MB/s, the rate of a pull that writes both files and pieces to a cloud disk.
     private static let timePerPiece: Duration = .milliseconds(100)
     private static let grace: Duration = .seconds(2)
+    private static let maxLag: Duration = .seconds(10)
+    /// Longest wait for the rest of the image after the upload, and for the index after the pull.
+    static let maxFollowUp: Duration = .seconds(30)
     private static let pollInterval: Duration = .milliseconds(10)
 
     let blob: Digest
-    private let start: ContinuousClock.Instant = .now
+    private let elapsed: @Sendable () -> Duration
     private let state = Monitor<(progress: Progress, pieces: [Int: [UInt8]])>((Progress(), [:]))
-    private let onPass: @Sendable () -> Void
+    private let onPass: @Sendable (SpoolBypass) -> Void
 
-    init(_ blob: Digest, onPass: @escaping @Sendable () -> Void) {
+    init(_ blob: Digest, clock: (@Sendable () -> Duration)? = nil, onPass: @escaping @Sendable (SpoolBypass) -> Void) {
         self.blob = blob
+        elapsed = clock ?? { [start = ContinuousClock.now] in .now - start }
         self.onPass = onPass
     }
 
     /// False if the piece has to be written.
     func pass(_ number: Int, isDiskSlow: Bool, bytes: () async throws -> [UInt8]) async throws -> Bool {
         while true {
-            switch state.withLock({ $0.progress }).decide(number, isDiskSlow: isDiskSlow, elapsed: .now - start) {
+            switch state.withLock({ $0.progress }).decide(number, isDiskSlow: isDiskSlow, elapsed: elapsed()) {
             case .write: return false
             case .wait: try await Task.sleep(for: Self.pollInterval)
             case .pass:
                 let piece: [UInt8] = try await bytes()
                 state.withLock { $0.pieces[number] = piece }
-                onPass()
+                onPass(self)
                 return true
             }
         }
@@ -64,12 +79,27 @@ final class SpoolBypass: Sendable {
     /// Notes that the upload has reached this piece. Nil unless it was passed.
     func take(_ number: Int) -> [UInt8]? {
         state.withLock { state in
-            state.progress.next = number
+            state.progress.reach(number, elapsed: elapsed())
             return state.pieces.removeValue(forKey: number)
         }
     }
 
-    func end() { state.withLock { $0 = (Progress(isOver: true), [:]) } }
+    func end() { state.withLock { ($0.progress.isOver, $0.pieces) = (true, [:]) } }
+
+    /// The time that these bytes take at the minimum rate.
+    static func allowance(for bytes: UInt64) -> Duration { timePerPiece * (bytes / LayerPieces.size) }
+
+    /// Waits until the upload and the pull have ended. False as soon as either is too slow for peers to wait for it.
+    func endsInTime(_ pull: ArrivingLayers) async throws -> Bool {
+        while case let progress = state.withLock({ $0.progress }), !progress.isOver {
+            if progress.isTooSlow(elapsed: elapsed()) { return false }
+            try await Task.sleep(for: ArrivingLayers.pollInterval)
+        }
+        let end: ContinuousClock.Instant =
+            .now + min(Self.maxFollowUp, Self.timePerPiece * state.withLock { $0.progress.next })
+        while pull.isPulling, .now < end { try await Task.sleep(for: ArrivingLayers.pollInterval) }
+        return !pull.isPulling
+    }
 
     /// Whether the pieces and files of a layer are more than the kernel leaves unwritten. Otherwise no start waits for them.
     static func exceedsPageCache(_ size: UInt64, vmstat: [UInt8]? = try? readProcFile("/proc/vmstat")) -> Bool {
