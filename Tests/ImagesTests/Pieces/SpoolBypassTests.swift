@@ -49,9 +49,15 @@ struct SpoolBypassTests {
         let pull = ArrivingLayers([:])
         _ = bypass.take(1)
         bypass.end()
-        #expect(try await !bypass.endsInTime(pull))
+        #expect(try await bypass.delay(of: pull) == .image)
         pull.endPull()
-        #expect(try await bypass.endsInTime(pull))
+        #expect(try await bypass.delay(of: pull) == nil)
+    }
+
+    @Test(.timeLimit(.minutes(1))) func peersDoNotWaitForAStalledUpload() async throws {
+        let blob = try #require(Digest(rawBytes: [UInt8](repeating: 1, count: 32)))
+        let bypass = SpoolBypass(blob, clock: { .seconds(11) }, onPass: { _ in })
+        #expect(try await bypass.delay(of: ArrivingLayers([:])) == .layer)
     }
 
     @Test func aLayerThatFitsInThePageCacheDelaysNothing() {

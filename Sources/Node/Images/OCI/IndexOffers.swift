@@ -173,9 +173,10 @@ package final class IndexOffers: Sendable {
                 self.exchange.cluster.soloPulls.announce(key)
                 defer { self.exchange.cluster.soloPulls.withdraw(key) }
                 self.node.logger.info("solo pull: pieces go only to the indexer", metadata: ["blob": "\(blob)"])
-                guard try await bypass.endsInTime(pull) else {
+                if let delay: SpoolBypass.Delay = try await bypass.delay(of: pull) {
                     return self.node.logger.info(
-                        "solo pull is slow: peers no longer wait", metadata: ["blob": "\(blob)"])
+                        "solo pull is slow: peers no longer wait",
+                        metadata: ["blob": "\(blob)", "reason": "\(delay.rawValue)"])
                 }
                 _ = try await self.offers.running[image]?.wait(atMost: SpoolBypass.maxFollowUp)
                 try await Task.sleep(for: Self.startTime)

@@ -11,6 +11,12 @@ import OCISpec
 final class SpoolBypass: Sendable {
     enum Decision { case pass, wait, write }
 
+    /// Why peers stop waiting.
+    enum Delay: String {
+        case layer = "the layer reaches the indexer at less than 40 MB/s"
+        case image = "the pull continues long after the layer's upload"
+    }
+
     /// How far an upload has come. A value.
     struct Progress {
         /// The first piece that the upload has not taken.
@@ -89,16 +95,16 @@ final class SpoolBypass: Sendable {
     /// The time that these bytes take at the minimum rate.
     static func allowance(for bytes: UInt64) -> Duration { timePerPiece * (bytes / LayerPieces.size) }
 
-    /// Waits until the upload and the pull have ended. False as soon as either is too slow for peers to wait for it.
-    func endsInTime(_ pull: ArrivingLayers) async throws -> Bool {
+    /// Waits until the upload and the pull have ended. Returns a reason as soon as either is too slow.
+    func delay(of pull: ArrivingLayers) async throws -> Delay? {
         while case let progress = state.withLock({ $0.progress }), !progress.isOver {
-            if progress.isTooSlow(elapsed: elapsed()) { return false }
+            if progress.isTooSlow(elapsed: elapsed()) { return .layer }
             try await Task.sleep(for: ArrivingLayers.pollInterval)
         }
         let end: ContinuousClock.Instant =
             .now + min(Self.maxFollowUp, Self.timePerPiece * state.withLock { $0.progress.next })
         while pull.isPulling, .now < end { try await Task.sleep(for: ArrivingLayers.pollInterval) }
-        return !pull.isPulling
+        return pull.isPulling ? .image : nil
     }
 
     /// Whether the pieces and files of a layer are more than the kernel leaves unwritten. Otherwise no start waits for them.
