@@ -190,7 +190,9 @@ LONG = [
         ROOT, downloads=True),
     Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
         ROOT, downloads=True),
-    Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
+    Job("fleet-long", 240, f"{PYTEST}/fleet -m long -k 'not test_solo_pulls'", ROOT),
+    # By design, a node that is starved of CPU makes no solo pull.
+    Job("solo-pulls", 240, f"{PYTEST}/fleet/test_solo_pulls.py -m long", ROOT, alone=True),
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
     Job("retention-mixed", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
         downloads=True),

@@ -240,9 +240,9 @@ class Handler(http.server.BaseHTTPRequestHandler):
             body = body[4096:]
         for start in range(0, len(body) if self.command == "GET" else 0, 1 << 18):
             piece = body[start:start + (1 << 18)]
-            if self.server.rate:
+            if rate := self.server.rate:
                 with self.server.link:
-                    time.sleep(len(piece) / self.server.rate)
+                    time.sleep(len(piece) / rate)
             self.send_piece(piece)
             self.server.sent[name] += len(piece)
             self.server.sampled[name] += len(piece) * is_sample

@@ -40,8 +40,8 @@ def late_peer(scene, image):
 
 @pytest.fixture
 def image(scene, monkeypatch):
-    # Slower than the indexer, which would otherwise need the pieces on the disk.
-    monkeypatch.setattr(scene.registry, "rate", 30 * MEBIBYTE)
+    # Above the 40 MB/s that a solo pull needs, and slower than the indexer, which would otherwise need the pieces on the disk.
+    monkeypatch.setattr(scene.registry, "rate", 50 * MEBIBYTE)
     for node in scene.nodes:
         node.containerd.remove_all()
     yield scene.image("private/solo", scene.layer(513 * MEBIBYTE))

@@ -1,6 +1,7 @@
 """The registry serves a layer once, whichever image lists it and whatever happens to the indexer."""
 
 import concurrent.futures
+import contextlib
 import os
 
 import pytest
@@ -170,11 +171,16 @@ def test_large_zstd(scene):
     # A start would leave a trace of every file, whose replay completes the layer.
     scene.seed(first, image, is_started=False)
     second.containerd.pull(image)
-    equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
-    assert "it has a trusted index" in second.text("explain", image.reference)
-    assert scene.registry.sent[layer.digest] <= SAMPLE
-    with first.agent_stopped():
-        assert not second.is_complete(image)
+    with contextlib.ExitStack() as outage:
+        # Hydration must not complete the layer before these checks, from the peer or from the registry.
+        with pytest.MonkeyPatch.context() as patch:
+            with second.agent_frozen():
+                assert scene.registry.sent[layer.digest] <= SAMPLE
+                outage.enter_context(first.agent_stopped())
+                patch.setattr(scene.registry, "rate", MEBIBYTE)
+            equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
+            assert "it has a trusted index" in second.text("explain", image.reference)
+            assert not second.is_complete(image)
         with second.containerd.container(image) as container:
             scene.check_files(container.root, image)
     for node in (first, second):
