@@ -186,6 +186,11 @@ def test_large_zstd(scene):
     for node in (first, second):
         node.containerd.remove_all()
     scene.fleet.await_members()
-    rig.until(30, "the holders have withdrawn it", lambda: not any(image.manifest in node.images() for node in (first, second)))
-    equal(scene.run(third, image), ["download"])
+    rig.until(30, "the holders have removed it", lambda: not any(image.manifest in node.images() for node in (first, second)))
+
+    def is_downloaded():
+        third.containerd.remove_all()
+        return scene.run(third, image) == ["download"]
+    # Withdrawals spread with a delay. Until then a start is lazy, and must have the right files too.
+    rig.until(60, "the third node no longer counts on the holders", is_downloaded)
     equal(third.pulled(image)[layer.diff_id]["whyNotLazy"], "large_layer")
