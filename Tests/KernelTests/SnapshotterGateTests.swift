@@ -24,6 +24,12 @@ struct SnapshotterGateTests {
         if case .reply(let errno, _, _) = event { Int32(errno) } else { -1 }
     }
 
+    private func makeImage() throws -> GateImage {
+        let tree = try scratch.makeDirectory("tree")
+        try Directory.replaceFile(tree + "/file", [UInt8](repeating: 1, count: 70_000))
+        return try GateImage(tree: tree, in: scratch)
+    }
+
     /// Runs a command as chunkd's user.
     private func asAgent(_ arguments: String...) throws -> Command.Output {
         let user = ["--reuid", "\(Self.agent)", "--regid", "\(Self.agent)", "--clear-groups"]
@@ -59,9 +65,7 @@ struct SnapshotterGateTests {
     }
 
     @Test func whatChunksnapHasMountedStaysUntilItLetsGo() throws {
-        let tree = try scratch.makeDirectory("tree")
-        try Directory.replaceFile(tree + "/file", [UInt8](repeating: 1, count: 70_000))
-        let image = try GateImage(tree: tree, in: scratch)
+        let image = try makeImage()
         let gate = try RunningGate(scratch)
         let (agent, client) = (try gate.connect(), try gate.connectSnapshotter())
         let open = GateProtocol.Request.openImage(manifest: image.digest, mount: true, blobCount: 0)
@@ -87,9 +91,7 @@ struct SnapshotterGateTests {
     }
 
     @Test func aContainerStartsWhileTheGateWaitsForItsDisk() throws {
-        let tree = try scratch.makeDirectory("tree")
-        try Directory.replaceFile(tree + "/file", [UInt8](repeating: 1, count: 70_000))
-        let image = try GateImage(tree: tree, in: scratch)
+        let image = try makeImage()
         let gate = try RunningGate(scratch)
         let (agent, client) = (try gate.connect(), try gate.connectSnapshotter())
         let open = GateProtocol.Request.openImage(manifest: image.digest, mount: true, blobCount: 0)
