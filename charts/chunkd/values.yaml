@@ -302,9 +302,9 @@ terminationGracePeriodSeconds: 30
 hostNetwork: false
 # -- Share the node's PID namespace. The installer does not need it.
 hostPID: false
-# -- Annotations of the pods.
+# -- Annotations of the agents' pods.
 podAnnotations: {}
-# -- Labels of the pods.
+# -- Labels of the agents' pods.
 podLabels: {}
 
 hooks:
