@@ -106,15 +106,19 @@ struct HostileClientTests {
         let worker = try gate.child()
         let before = try residentSize(of: worker)
         let client = try connect(gate)
-        var largest = before
+        var (largest, batches) = (before, 0)
         let disconnected = try Wait.until(.seconds(20)) {
             for _ in 0..<5000 {
                 do throws(SystemError) { try client.send(request) } catch { return error.errno == EPIPE }
             }
             largest = max(largest, try residentSize(of: worker))
+            batches += 1
             return false
         }
         #expect(disconnected)
+        // On a busy machine, the send timeout would also disconnect before the worker grows. Only the limit of 256
+        // queued descriptors does so within the first batch.
+        if case .blobFile = request { #expect(batches == 0) }
         #expect(largest - before < Self.mostGrowth)
         #expect(try Directory.names("/proc/\(worker)/fd").count < 400)
         #expect(try gate.child() == worker)
