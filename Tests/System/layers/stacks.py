@@ -1,4 +1,4 @@
-"""Generates stacks of layers that containerd accepts, without the inputs for which docs/use/limits.md lists a difference."""
+"""Generates stacks of layers that containerd accepts, without the inputs for which the manual lists a difference."""
 
 import posixpath
 import struct
