@@ -11,8 +11,6 @@ RESULTS = Path(__file__).resolve().parent / "results"
 IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
 # These run in virtual time, so a busy machine cannot change their results.
 SIMULATED = {"gossip", "simulated-fleet"}
-# These count bytes and failures, so they may share the machine too.
-COUNTED = {"fleet", "fleet-mirror", "fleet-nights", "fleet-retained", "mirror-slow-layer"}
 
 
 @functools.cache
@@ -28,7 +26,7 @@ def refusal(name: str) -> str | None:
     # Tests/Chaos/kills writes `passed`.
     if found.get("failed") or not found.get("passed", True):
         return "a round failed"
-    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED | COUNTED else None
+    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED else None
 
 
 def section(name: str) -> dict[str, Any]:
