@@ -137,6 +137,7 @@ LATER = of_images("A peer has run it", "later")
 SLOW_LINKS = Row("The same at 200 Mbit/s: Python", "slow-links", "later")
 WARM = of_images("Already on the node", "warm")
 LOOP = Row("First start, indexed: Python", "loop", "first")
+SKELETONS = [Row("First start, indexed: Python", "skeletons", "first"), Row("From a peer", "skeletons", "later")]
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
 MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
@@ -247,6 +248,7 @@ MAIN_TABLES = {
 # The same for docs/reference/results.md.
 FURTHER_TABLES = {
     "engines": ("`loop`", "`fanotify`", [LOOP]),
+    "skeletons": ("With skeletons", "Without", SKELETONS),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "overlayfs", FLEET),
     "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),
