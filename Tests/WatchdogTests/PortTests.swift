@@ -1,8 +1,8 @@
 import Glibc
 import LinuxSystem
-import MirrorPort
 import Testing
 
+@testable import MirrorPort
 @testable import Watchdog
 
 @Suite("The mirror's port", .timeLimit(.minutes(1))) struct PortTests {
@@ -57,5 +57,13 @@ import Testing
         #expect(read(client.descriptor, &bytes, 8) == 2)
         #expect(read(client.descriptor, &bytes, 8) == 0)
         withExtendedLifetime(server) {}
+    }
+
+    @Test("a descriptor that the process has closed since it was listed is skipped")
+    func closedDescriptor() throws {
+        let sockets = try ProcessSockets(pid: getpid())
+        #expect(try sockets.copy(of: listener.descriptor) != nil)
+        // Another test could reuse a lower number.
+        #expect(try sockets.copy(of: .max) == nil)
     }
 }

@@ -33,13 +33,19 @@ package struct ProcessSockets: Sendable {
     package func endConnections(to peer: TCPAddress) throws(SystemError) -> Int {
         var count = 0
         for descriptor in try Self.inodes(of: pid).keys {
-            let copy: File
-            do throws(SystemError) {
-                copy = File(
-                    owning: try retrying("pidfd_getfd") { csockets_copy_descriptor(process.descriptor, descriptor) })
-            } catch  where error.errno == EBADF { continue }
+            guard let copy: File = try copy(of: descriptor) else { continue }
             if peer.isPeer(of: copy), shutdown(copy.descriptor, Int32(SHUT_RD)) == 0 { count += 1 }
         }
         return count
+    }
+
+    /// Nil if the process has closed the descriptor, which it may do at any time.
+    func copy(of descriptor: Int32) throws(SystemError) -> File? {
+        do throws(SystemError) {
+            return File(
+                owning: try retrying("pidfd_getfd", isForeign: true) {
+                    csockets_copy_descriptor(process.descriptor, descriptor)
+                })
+        } catch  where error.errno == EBADF { return nil }
     }
 }
