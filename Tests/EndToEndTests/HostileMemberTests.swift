@@ -48,13 +48,19 @@ extension EndToEnd {
 
             // Node 1 is in the zone of node 3, and would ask it before node 2 for parts as well.
             try cluster.scenario("hostile-member", "3")
-            // It claims the chunkd image's blob, that image's metadata, and the OCI image with its layers.
+            // It claims the chunkd image's blob, that image's metadata, the OCI image's blobs and pieces, and the four
+            // layers that are large enough for a key of their own.
             var claims = 0
             let isBelieved = try Wait.until(.seconds(30)) {
                 claims = try cluster.peer(3, of: 1)?.completeBlobs ?? 0
-                return claims > 3
+                return claims >= 8
             }
             #expect(isBelieved, "node 1 knows \(claims) of node 3's claims")
+            // Layers come first. After the chunks, node 1 may avoid node 3 as slow, or prefer node 2 as fast.
+            try pull(cluster, 1)
+            let isAskedForLayers = try Wait.until(.seconds(30)) { try result(cluster).asked.parts > 0 }
+            #expect(isAskedForLayers)
+            let ofLayers = try result(cluster).asked.parts
             // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
             try cluster.exec(1, "prefetch", image)
             // Peers are chosen by their measured speed, so one download may not use node 3.
@@ -64,12 +70,11 @@ extension EndToEnd {
                 try cluster.exec(1, "prefetch", image)
             }
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
-            try pull(cluster, 1)
 
             let isAsked = try Wait.until(.seconds(30)) {
                 let asked = try result(cluster).asked
-                // Chunk index, seek table and bootstrap; then layers.
-                return asked.chunks > 0 && asked.parts > 3
+                // Chunk index, seek table and bootstrap.
+                return asked.chunks > 0 && asked.parts >= ofLayers + 3
             }
             let found = try result(cluster)
             #expect(isAsked, "it was asked for too little to learn from: \(found)")

@@ -143,6 +143,7 @@ class Member:
                 self.found["bytes"] += len(body)
         with self.lock:
             self.found["asked"][kind] += 1
+        self.write_result()
         return given
 
     # ------------------------------------------------------------------------------------------------------- gossip
@@ -184,10 +185,9 @@ class Member:
 
     def write_result(self):
         with self.lock:
-            found = json.dumps(self.found)
-        with open(self.result + ".new", "w") as file:
-            file.write(found + "\n")
-        os.rename(self.result + ".new", self.result)
+            with open(self.result + ".new", "w") as file:
+                file.write(json.dumps(self.found) + "\n")
+            os.rename(self.result + ".new", self.result)
 
 
 class Handler(http.server.BaseHTTPRequestHandler):
