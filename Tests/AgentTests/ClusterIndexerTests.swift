@@ -173,15 +173,15 @@ struct ClusterIndexerTests {
         #expect(check.isTrusted && check.layers == [layer.layer.diffID])
     }
 
-    @Test func onlyAnIndexerOnTheBusyMachineDeclinesAnUpload() async throws {
+    /// Release 0.4.0 sends this member.
+    @Test func anOfferFromABusyMachineIsAccepted() async throws {
         let rig = try await IndexerRig()
         let image: Digest = SHA256.hash([1])
         let reference = try Reference("registry.test/app@\(image)")
         let layers = [IndexProtocol.OfferedLayer(SampleLayer(seed: 1).layer, proof: nil, canUpload: true)]
-        #expect(try await rig.client().offer(layers, of: image, named: reference, isBusy: true) == [.wait])
-        let remote = IndexProtocol.Offer(
-            image: image, reference: "\(reference)", layers: layers, busyMachine: SHA256.hash([2]))
-        let answer = await rig.post(IndexProtocol.offerPath, try OCIJSON.encode(remote))
+        let offer = try OCIJSON.encode(IndexProtocol.Offer(image: image, reference: "\(reference)", layers: layers))
+        let member = Array(#"{"busyMachine":"\#(image)","#.utf8)
+        let answer = await rig.post(IndexProtocol.offerPath, member + offer.dropFirst())
         #expect(try OCIJSON.decode([IndexProtocol.LayerState].self, from: answer.body) == [.upload])
     }
 

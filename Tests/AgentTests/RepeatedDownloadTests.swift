@@ -87,9 +87,10 @@ import Testing
         }
     }
 
-    @Test(arguments: [false, true]) func anUploadedPieceIsWrittenOnlyForPeers(hasPeer: Bool) async throws {
-        let kept = SpoolBypass.keptPieces
-        try await withLayer(of: kept * Int(LayerPieces.size) + 1000) { rig, image, layer in
+    @Test(arguments: zip([true, true, false], [false, true, false]))
+    func anUploadedPieceBypassesOnlyASlowDiskWithoutPeers(isSlow: Bool, hasPeer: Bool) async throws {
+        let isWritten = hasPeer || !isSlow
+        try await withLayer(of: Int(LayerPieces.size) + 1000) { rig, image, layer in
             let (blob, file) = (layer.descriptor.digest, try File.memory(name: "spool"))
             let spool = try rig.share(image, in: file)
             let table = try #require(spool.tables[blob])
@@ -97,19 +98,19 @@ import Testing
                 table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
             var pulled = try await pull.bytes(of: 0)
             if hasPeer { _ = await spool.read(0, mayFetch: false, wait: .zero) }
-            let passes = Monitor(0)
-            let bypass = SpoolBypass(blob, clock: { .zero }) { _ in passes.withLock { $0 += 1 } }
+            if isSlow { spool.noteSlowDisk() }
+            let bypass = SpoolBypass()
             let isComplete = try await ArrivingLayers([blob: spool]).read(blob, through: bypass) { bytes, offset in
                 #expect(SHA256.hash(bytes) == SHA256.hash(pulled))
                 let next = Int(offset / LayerPieces.size) + 1
                 if next < table.count { pulled = try await pull.bytes(of: next) }
             }
-            #expect(isComplete && passes.withLock { $0 } == (hasPeer ? 0 : 1))
-            #expect(try file.size() == layer.descriptor.size - (hasPeer ? 0 : 1000))
-            #expect(spool.residency.bits.reduce(0) { $0 + $1.nonzeroBitCount } == kept + (hasPeer ? 1 : 0))
+            #expect(isComplete && spool.hasGaps != isWritten)
+            #expect(try file.size() == layer.descriptor.size - (isWritten ? 0 : 1000))
+            #expect(spool.residency.bits == [isWritten ? 3 : 1])
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == layer.descriptor.size)
             // A repeated upload fills the gap from the registry.
-            #expect(try await pull.bytes(of: kept) == pulled)
+            #expect(try await pull.bytes(of: 1) == pulled)
             #expect(!spool.hasGaps)
         }
     }

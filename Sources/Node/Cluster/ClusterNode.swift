@@ -86,8 +86,6 @@ package final class ClusterNode: Sendable {
     package let transfers: PeerTransfers
     package let partTable: PartTable
     package let deltas: DeltaPlans
-    package let leads: RolloutLeads
-    package let soloPulls: SoloPulls
     package let retention: RetentionPeers
     let view: ClusterView
     let advertised: Mutex<AdvertisedAddress>
@@ -153,8 +151,6 @@ package final class ClusterNode: Sendable {
         seeds = SeedFinder(settings, view: view, gossip: gossip)
         trackers = Trackers(view, client: client, gossip: gossip)
         deltas = DeltaPlans(view, blobs: blobs)
-        leads = RolloutLeads(view, trackers: trackers)
-        soloPulls = SoloPulls(view: view, trackers: trackers)
         retention = RetentionPeers(view, blobs: blobs, trackers: trackers, client: client)
         chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: dependencies.gate)
         metadata = MetadataSharing(

@@ -222,7 +222,6 @@ package final class ClusterIndexer: Sendable {
         _ layer: IndexProtocol.Layer, record: Digest, of offer: IndexProtocol.Offer, by peer: NodeName,
         _ state: inout State
     ) throws -> Bool {
-        if let busy = offer.busyMachine, busy == IndexProtocol.machine { return false }
         guard state.uploads[layer.digest] == nil, capacity.admits(layer, besides: state.uploads.values.map(\.layer))
         else { return false }
         let needed = state.uploads.values.reduce(min(layer.size, capacity.backlog)) { $0 + $1.unwritten }

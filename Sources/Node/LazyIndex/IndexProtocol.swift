@@ -21,9 +21,6 @@ package enum IndexProtocol {
     /// Limit of a compressed layer. The decoder has the same for its archive.
     static let maxLayerSize: UInt64 = 1 << 40
 
-    /// The same for all containers of a machine; nil if the kernel does not tell.
-    static let machine: Digest? = (try? readProcFile("/proc/sys/kernel/random/boot_id")).map { SHA256.hash($0) }
-
     /// The name of an image in requests. Only the manifest's bytes lead to it, not its digest, so it proves that the
     /// sender has the manifest.
     package static func imageID(manifest: [UInt8]) -> Digest {
@@ -104,8 +101,6 @@ package enum IndexProtocol {
         var layers: [OfferedLayer]
         /// True if `image` stands for a single layer, which is not reported as an indexed image.
         var isOfLayer: Bool?
-        /// The sender's `machine` while a start needs all its cores. An indexer on that machine requests no upload.
-        var busyMachine: Digest?
     }
 
     package struct OfferedLayer: Codable, Sendable {

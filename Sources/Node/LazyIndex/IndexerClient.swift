@@ -53,14 +53,11 @@ package struct IndexerClient: Sendable {
     }
 
     /// Offers the layers of an image. Returns a state for each.
-    /// - Parameter isBusy: a start needs all cores of this machine.
     package func offer(
-        _ layers: [IndexProtocol.OfferedLayer], of image: Digest, named reference: Reference, isOfLayer: Bool = false,
-        isBusy: Bool = false
+        _ layers: [IndexProtocol.OfferedLayer], of image: Digest, named reference: Reference, isOfLayer: Bool = false
     ) async throws -> [IndexProtocol.LayerState] {
         let offer = IndexProtocol.Offer(
-            image: image, reference: "\(reference)", layers: layers, isOfLayer: isOfLayer ? true : nil,
-            busyMachine: isBusy ? IndexProtocol.machine : nil)
+            image: image, reference: "\(reference)", layers: layers, isOfLayer: isOfLayer ? true : nil)
         let answer: [UInt8] = try await post(IndexProtocol.offerPath, try OCIJSON.encode(offer), isUrgent: false)
         let states: [IndexProtocol.LayerState] = try OCIJSON.decode([IndexProtocol.LayerState].self, from: answer)
         guard states.count == layers.count else {

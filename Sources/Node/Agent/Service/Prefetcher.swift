@@ -1,7 +1,6 @@
 import AgentTelemetry
 import Catalogue
 import ChunkCore
-import Cluster
 import Concurrency
 import ControlAPI
 import FetchScheduling
@@ -50,8 +49,6 @@ struct Prefetcher {
         // The sizes come from the registry, so their sum must not overflow.
         try await admit(resolved.missingLayers.reduce(0) { $0 + min($1.descriptor.size, 1 << 50) })
         let pulled = Mutex<UInt64>(0)
-        let leads: RolloutLeads? = images.dependencies.cluster?.leads
-        defer { leads?.resign(resolved.digest) }
         let manifest = try await images.downloads.tracking(resolved, as: reference) { note in
             try await images.opener.pull(resolved) { done, total in
                 note(done, total)
@@ -60,7 +57,6 @@ struct Prefetcher {
             }
         }
         let info = try await images.opener.open(manifest, name: name, mount: false)
-        leads?.resign(resolved.digest)
         let chunks = info.chunkCount
         let resident = info.residentCount
         let total = info.rawSize

@@ -35,85 +35,18 @@ struct ImagePuller {
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         return try await space.keepingLayers(of: manifest) {
-            let indexed: ResolvedManifest = try await afterLeader(await indexes.indexed(manifest))
+            let indexed: ResolvedManifest = await indexes.indexed(manifest)
             return indexed.missingLayers.isEmpty ? indexed : try await download(indexed, progress: progress)
         }
-    }
-
-    /// Lets another node download a new build that nobody waits for, so that this one can take deltas. The caller of a
-    /// prefetch ends this node's own lead.
-    private func afterLeader(_ indexed: ResolvedManifest) async throws -> ResolvedManifest {
-        guard indexed.request.priority.isBackground, !indexed.request.isRetention, let cluster = dependencies.cluster,
-            !cluster.isAlone,
-            !cluster.hasOlderMembers
-        else { return indexed }
-        var manifest: ResolvedManifest = indexed
-        var unheld: UInt64 {
-            manifest.missingDiffIDs.filter {
-                manifest.layerKeys[$0.pair] != nil && manifest.peerCopies[$0.diffID] == nil
-            }
-            .reduce(0) { $0 + min($1.descriptor.size, 1 << 40) }
-        }
-        guard unheld > LayerPieces.size, await earlier.exist(for: manifest) else { return manifest }
-        // A leader may be slow or lie, so the wait ends when the layers should have arrived at 1 MB/s.
-        let end: ContinuousClock.Instant = .now + .seconds(30 + min(unheld / 1_000_000, 3600))
-        while unheld > LayerPieces.size,
-            try await cluster.leads.follow(manifest.digest, bytes: manifest.bytes, until: end)
-        {
-            manifest = await indexes.indexed(await loader.located(manifest))
-        }
-        return manifest
-    }
-
-    /// Waits for the index while peers pull much of the image solo. The registry would have to send them again.
-    private func afterSoloPulls(_ manifest: ResolvedManifest) async throws -> ResolvedManifest {
-        let missing: [(key: LayerKey?, size: UInt64)] = manifest.missingDiffIDs.map {
-            (manifest.soloKey(of: $0), min($0.descriptor.size, 1 << 40))
-        }
-        let keys: [LayerKey] = missing.compactMap(\.key)
-        guard !keys.isEmpty, offers != nil, !manifest.request.isRetention, let cluster = dependencies.cluster,
-            !cluster.isAlone
-        else { return manifest }
-        let running: [LayerKey: NodeName] = await cluster.soloPulls.running(keys)
-        let bytes: UInt64 = missing.filter { $0.key.map(running.keys.contains) == true }.map(\.size).reduce(0, +)
-        guard 4 * bytes >= missing.map(\.size).reduce(0, +) else { return manifest }
-        // A slow peer withdraws its record, but it may also hang or lie.
-        let seconds: Int64 = min((SpoolBypass.allowance(for: bytes) + SpoolBypass.maxFollowUp).components.seconds, 600)
-        let end: ContinuousClock.Instant = .now + .seconds(seconds)
-        dependencies.logger.info(
-            "waiting for the index of a peer's solo pull",
-            metadata: [
-                "manifest": "\(manifest.digest)", "bytes": "\(bytes)", "timeoutSeconds": "\(seconds)",
-                "peers": "\(Set(running.values).sorted().map { "\($0)" }.joined(separator: ","))",
-            ])
-        // Even if all nodes wait, a tracker gets about 500 requests per second.
-        let pause: Duration = max(.milliseconds(500), .milliseconds(2) * cluster.memberCount)
-        repeat {
-            try await Task.sleep(for: pause * Double.random(in: 0.75...1.25))
-        } while await !cluster.soloPulls.running(Array(running.keys)).isEmpty && .now < end
-        let hasTimedOut: Bool = .now >= end
-        let indexed: ResolvedManifest = await indexes.indexed(await loader.located(manifest))
-        dependencies.logger.info(
-            "wait for a peer's solo pull ended",
-            metadata: [
-                "manifest": "\(manifest.digest)", "timedOut": "\(hasTimedOut)",
-                "layersToDownload": "\(indexed.missingDiffIDs.count)",
-            ])
-        return indexed
     }
 
     /// Downloads the missing tar layers in full. The caller protects the image's layers.
     /// - Parameter onArrived: called for each layer once the gate has it.
     func download(
-        _ wanted: ResolvedManifest, onArrived: @escaping @Sendable (OCIImage.Layer) -> Void = { _ in },
+        _ manifest: ResolvedManifest, onArrived: @escaping @Sendable (OCIImage.Layer) -> Void = { _ in },
         progress: @escaping PullProgress
     ) async throws -> ResolvedManifest {
-        try wanted.checkDeviceLimit()
-        let manifest: ResolvedManifest = try await afterSoloPulls(wanted)
-        for layer in wanted.missingDiffIDs where !manifest.missingDiffIDs.contains(where: { $0.diffID == layer.diffID })
-        {
-            onArrived(layer)
-        }
+        try manifest.checkDeviceLimit()
         var missing = manifest.missingDiffIDs
         guard !missing.isEmpty else { return manifest }
         if manifest.request.isRetention { throw PullRequest.NotLazy() }
@@ -161,7 +94,6 @@ struct ImagePuller {
             done.store(0, ordering: .relaxed)
             try await puller.pull(missing, of: origins, with: routes) { [downloads = space.downloads] in
                 let sum: UInt64 = min(total, done.add($0, ordering: .relaxed).newValue)
-                arriving.noteProgress()
                 downloads.note(download, done: sum, of: total)
                 progress(sum, total)
             }

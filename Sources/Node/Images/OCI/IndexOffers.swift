@@ -54,8 +54,6 @@ package final class IndexOffers: Sendable {
     private static let maxOffers: Int = 256
     /// Least size of a layer that is uploaded during its pull. A smaller one is indexed in about a second.
     private static let minEarlySize: UInt64 = 32 << 20
-    /// Time after a pull that needed all cores in which they are left to the container's start.
-    private static let startTime: Duration = .seconds(2)
 
     private let indexer: IndexerClient
     private let exchange: LayerExchange
@@ -66,7 +64,6 @@ package final class IndexOffers: Sendable {
     private let earlyOffers = SingleFlight<Digest, Void>()
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
-    private let soloPulls = SingleFlight<Digest, Void>()
     /// An upgraded node offers all its layers, a few at a time.
     private let layerSemaphore = KeyedSemaphore(each: 4, all: 4)
     private let isStopped: Mutex<Bool> = Mutex(false)
@@ -110,25 +107,16 @@ package final class IndexOffers: Sendable {
     package func stop() {
         isStopped.withLock { $0 = true }
         for offer in Array(offers.running.values) + layerOffers.running.values { offer.cancel() }
-        for offer in Array(earlyOffers.running.values) + soloPulls.running.values { offer.cancel() }
+        for offer in earlyOffers.running.values { offer.cancel() }
     }
 
-    /// Offers each layer when its first piece has arrived. One that is declined while the pull needs all cores is offered
-    /// again if the pull stalls, or if the disk limits it.
+    /// Offers each layer when its first piece has arrived, the largest first.
     private func upload(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest, during pull: ArrivingLayers)
         async throws
     {
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         var pending: [Digest] = layers.map(\.descriptor).sorted { $0.size > $1.size }.map(\.digest)
-        let solo: [Digest: LayerKey] = soloKeys(of: layers, in: manifest)
-        var deferred: [Digest] = []
-        while pull.isPulling, !pending.isEmpty || !deferred.isEmpty {
-            let delayed: Int? = deferred.firstIndex { solo[$0] != nil && pull.isDelayedByDisk($0) }
-            let isBusy: Bool =
-                delayed == nil && !manifest.request.priority.isBackground && pull.needsAllCores(layers: layers.count)
-            if !isBusy, let again = delayed ?? deferred.indices.last {
-                pending.insert(deferred.remove(at: again), at: 0)
-            }
+        while pull.isPulling, !pending.isEmpty {
             guard let next = pending.firstIndex(where: { pull.hasBegun($0, from: reference.name) }) else {
                 try await Task.sleep(for: ArrivingLayers.pollInterval)
                 continue
@@ -142,44 +130,16 @@ package final class IndexOffers: Sendable {
                     let offered: [IndexProtocol.OfferedLayer] = group.indices.map {
                         IndexProtocol.OfferedLayer(group[$0], proof: nil, canUpload: canUpload && $0 == number)
                     }
-                    return try await indexer.offer(offered, of: image, named: reference, isBusy: isBusy).contains(
-                        .upload)
+                    return try await indexer.offer(offered, of: image, named: reference).contains(.upload)
                 }
-                guard try await offer(canUpload: true) else {
-                    if isBusy { deferred.append(blob) }
-                    continue
-                }
-                let bypass: SpoolBypass? = solo[blob].map { self.bypass(blob, $0, of: manifest.digest, during: pull) }
+                guard try await offer(canUpload: true) else { continue }
+                // Background work can wait for its disk.
+                let bypass: SpoolBypass? = manifest.request.priority.isBackground ? nil : SpoolBypass()
                 let isComplete: Bool = try await pull.read(blob, through: bypass) {
                     try await indexer.upload($0, of: blob, at: $1)
                 }
                 // A further offer gives up the right to upload.
                 if !isComplete { _ = try await offer(canUpload: false) }
-            }
-        }
-        if !deferred.isEmpty { try await Task.sleep(for: Self.startTime) }
-    }
-
-    /// Background work may be rate-limited, so no pod on another node may wait for it.
-    private func soloKeys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) -> [Digest: LayerKey] {
-        guard !manifest.request.priority.isBackground, !exchange.cluster.hasOlderMembers else { return [:] }
-        return layers.reduce(into: [:]) { $0[$1.descriptor.digest] = manifest.soloKey(of: $1) }
-    }
-
-    /// From its first piece, peers are told to wait, until the image is indexed and has had time to be announced.
-    private func bypass(_ blob: Digest, _ key: LayerKey, of image: Digest, during pull: ArrivingLayers) -> SpoolBypass {
-        SpoolBypass(blob) { [self] bypass in
-            soloPulls.begin(key.name) {
-                self.exchange.cluster.soloPulls.announce(key)
-                defer { self.exchange.cluster.soloPulls.withdraw(key) }
-                self.node.logger.info("solo pull: pieces go only to the indexer", metadata: ["blob": "\(blob)"])
-                if let delay: SpoolBypass.Delay = try await bypass.delay(of: pull) {
-                    return self.node.logger.info(
-                        "solo pull is slow: peers no longer wait",
-                        metadata: ["blob": "\(blob)", "reason": "\(delay.rawValue)"])
-                }
-                _ = try await self.offers.running[image]?.wait(atMost: SpoolBypass.maxFollowUp)
-                try await Task.sleep(for: Self.startTime)
             }
         }
     }

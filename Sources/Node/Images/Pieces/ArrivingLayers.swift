@@ -14,17 +14,8 @@ final class ArrivingLayers: Sendable {
     /// By the digest of the compressed layer.
     private let spools: [Digest: LayerSpool]
     private let isOver = Monitor<Bool>(false)
-    private let lastProgress = Monitor<ContinuousClock.Instant?>(nil)
 
     init(_ spools: [Digest: LayerSpool]) { self.spools = spools }
-
-    func noteProgress(at now: ContinuousClock.Instant = .now) { lastProgress.withLock { $0 = now } }
-
-    /// Whether an indexer on this machine would slow the pull. Each of three concurrent layers takes two cores, and so
-    /// does the indexer with its upload.
-    func needsAllCores(layers: Int, cores: Int = Processors.usable, at now: ContinuousClock.Instant = .now) -> Bool {
-        cores < 2 * min(layers, 3) + 2 && now - (lastProgress.withLock { $0 } ?? now) < Self.stall
-    }
 
     /// Whether to keep waiting for a piece. A stalled pull must not keep a peer from uploading the layer.
     static func keepsWaiting(after gap: Duration, isCompleteOnPeer: Bool) -> Bool {
@@ -33,8 +24,6 @@ final class ArrivingLayers: Sendable {
 
     var isPulling: Bool { !isOver.withLock { $0 } }
     func endPull() { isOver.withLock { $0 = true } }
-
-    func isDelayedByDisk(_ blob: Digest) -> Bool { spools[blob]?.delaysPull == true }
 
     func hasBegun(_ blob: Digest, from repository: String) -> Bool {
         spools[blob]?.source.origin.name == repository && spools[blob]?.tables[blob]?.held[0]?.offset != nil

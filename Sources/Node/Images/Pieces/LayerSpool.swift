@@ -41,7 +41,6 @@ final class LayerSpool: PieceStore, PartProvider {
     private let writeback: PacedWriteback
     /// Bytes that `writeback` has yet to write.
     private let backlog = Monitor<Int>(0)
-    private let exceedsPageCache: Bool
     private let reservation: SpaceBudget.Reservation
     /// Pieces that are being fetched only for peers: 48 MiB of memory.
     private let relays = SharedAllowance(12)
@@ -58,9 +57,6 @@ final class LayerSpool: PieceStore, PartProvider {
         writeback = PacedWriteback(threshold: Self.minPacedSize) { [backlog] range throws(SystemError) in
             try file.writeBack(range)
             backlog.withLock { $0 -= range.count }
-        }
-        exceedsPageCache = pieces.layers.contains {
-            $0.size >= SpoolBypass.minLayerSize && SpoolBypass.exceedsPageCache($0.size)
         }
         self.source = source.forOthers
         state = Mutex(State(residency: PartResidency(.active, count: parts.count)))
@@ -119,7 +115,9 @@ final class LayerSpool: PieceStore, PartProvider {
     // MARK: - For the indexer
 
     /// Whether the pull would end sooner if the indexer took the pieces instead of the disk.
-    var delaysPull: Bool { exceedsPageCache && state.withLock { $0.hasFallenBehind } && !isShared }
+    var delaysPull: Bool { state.withLock { $0.hasFallenBehind } && !isShared }
+
+    func noteSlowDisk() { state.withLock { $0.hasFallenBehind = true } }
 
     private var isShared: Bool {
         state.withLock { $0.isRequestedByPeer } || tables.values.contains(where: \.isFromPeers)
@@ -130,9 +128,9 @@ final class LayerSpool: PieceStore, PartProvider {
     func attach(_ bypass: SpoolBypass) { state.withLock { $0.bypass = bypass } }
 
     private func bypasses(_ piece: LayerPieces.Piece, in buffer: File) async -> Bool {
-        guard let bypass = state.withLock({ $0.bypass }), bypass.blob == piece.layer, !isShared else { return false }
+        guard let bypass = state.withLock({ $0.bypass }), pieces.layers.count == 1, delaysPull else { return false }
         // After a failure the piece is written, which reports the error.
-        let isPassed: Bool? = try? await bypass.pass(piece.number, isDiskSlow: delaysPull) {
+        let isPassed: Bool? = try? await bypass.pass(piece.number) {
             try await source.work.run { try buffer.bytes(at: 0, count: piece.range.count) }
         }
         return isPassed == true
@@ -168,10 +166,8 @@ final class LayerSpool: PieceStore, PartProvider {
                 bytes += piece.range.count
                 return bytes > Self.maxBacklog
             }
-            state.withLock { state in
-                state.bypassed.remove(number)
-                if isBehind { state.hasFallenBehind = true }
-            }
+            state.withLock { _ = $0.bypassed.remove(number) }
+            if isBehind, SpoolBypass.exceedsPageCache(pieces.totalSize) { noteSlowDisk() }
             try writeback.add(piece.offset..<piece.offset + UInt64(piece.range.count))
             reservation.release(UInt64(piece.range.count))
             return PieceTable.Location(file: file, offset: piece.offset)
