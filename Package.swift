@@ -29,7 +29,7 @@ let busy: Set = [
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
-    "Settings", "Images", "Indexer", "Issuer", "PKI", "Kubernetes", "Catalogue",
+    "Settings", "Downloads", "Images", "Indexer", "Issuer", "PKI", "Kubernetes", "Catalogue",
 ]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
@@ -229,17 +229,25 @@ let package = Package(
                 "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard",
             ]),
         ours(
+            "Downloads",
+            [
+                "CIsal", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling", "Integrity",
+                "LinuxSystem", "OCISpec", "RegistryClient", logging,
+            ]),
+        ours(
             "Images",
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "Downloads",
                 "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
                 "Gossip", "OCISpec", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Mirror",
             [
-                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer",
-                "Images", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings", "Telemetry", logging,
+                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FetchScheduling",
+                "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
+                "Telemetry", logging,
                 nioCore,
             ]),
         ours(
@@ -258,7 +266,7 @@ let package = Package(
                 "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling",
                 "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
                 "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
-                "ChartPrograms", "Indexer", "Integrity", "Issuer", nioCore,
+                "ChartPrograms", "Downloads", "Indexer", "Integrity", "Issuer", nioCore,
             ]),
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
@@ -337,7 +345,8 @@ let package = Package(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
-                "ControlAPI", "FetchScheduling", "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "ImageFormat",
+                "ControlAPI", "Downloads", "FetchScheduling", "Fetching", "Gossip", "HTTPServing", "HTTPTransfer",
+                "ImageFormat",
                 "Images", "Indexer", "Integrity", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork",
                 "PeerTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
                 nioCore, nioPosix,
@@ -372,6 +381,12 @@ let package = Package(
                 "MirrorPort", "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
+        tests(
+            "DownloadsTests",
+            [
+                "ChunkCore", "Concurrency", "Downloads", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
+                "TestSupport",
+            ]),
         tests(
             "EndToEndTests",
             [
@@ -437,7 +452,8 @@ let package = Package(
         tests(
             "MirrorTests",
             [
-                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "Mirror",
+                "ChunkCore", "Concurrency", "Downloads", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem",
+                "Mirror",
                 "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
         tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),

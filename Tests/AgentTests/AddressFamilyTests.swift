@@ -5,6 +5,7 @@ import Testing
 
 @testable import Agent
 @testable import Cluster
+@testable import Downloads
 
 @Suite struct AddressFamilyTests {
     private func settings(listen: String = "0.0.0.0:4710", advertise: String = "") throws -> AgentSettings.Cluster {

@@ -13,6 +13,7 @@ import TestSupport
 import Testing
 
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 
 @Suite("Files of models that several nodes pull", .timeLimit(.minutes(3))) struct FilePullTests {

@@ -7,6 +7,7 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import Downloads
 
 @Suite(.timeLimit(.minutes(2))) struct GatelessAgentTests {
     @Test func aMirrorOnlyAgentIsHealthyAndAnswersEveryView() async throws {

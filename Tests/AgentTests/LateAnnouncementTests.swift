@@ -9,6 +9,7 @@ import TestSupport
 import Testing
 
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 
 /// The holder's periodic announcements are stopped, so each test is inside the window before the next one.

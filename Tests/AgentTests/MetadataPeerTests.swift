@@ -15,6 +15,7 @@ import Testing
 
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import Downloads
 @testable import Fetching
 @testable import Images
 

@@ -12,6 +12,7 @@ import TestSupport
 import Testing
 
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 @testable import Mirror
 
@@ -131,26 +132,9 @@ import Testing
         }
     }
 
-    /// Without diff IDs, the spool belongs to the image, and outlasts the download.
-    @Test func theSpoolUsesTheCachesFileAndSurvivesItsDamage() async throws {
-        let image = try await OCIImage.push(to: registry, "app", layers: [[1], base])
-        try await with(2) { nodes in
-            let mirror: MirrorRig = nodes[0].mirror
-            let layer: Digest = image.digests[2]
-            try await mirror.pull(image)
-            let table = try #require(nodes[0].rig.exchange.keep(layer, from: image.repository)?.tables[layer])
-            let cached = try FileIdentity(path: mirror.path(layer))
-            let files: [FileIdentity] = try table.held.values.map { try FileIdentity(descriptor: $0.file.descriptor) }
-            #expect(files == [cached, cached])
-            try File(path: mirror.path(layer), flags: O_WRONLY).writeAll([9], at: 0)
-            #expect(await mirror.endpoint.service.open(layer, size: UInt64(base.count), trust: .zero) == nil)
-            try await mirror.pull(image)
-        }
-    }
-
     enum Order: Sendable { case mirrorFirst, together, pullFirst }
 
-    /// Without diff IDs, the mirror names the pieces by their image, as the rig's pulls do.
+    /// Without diff IDs, the mirror derives the key from the manifest, as the rig's pulls do.
     @Test(arguments: zip([Order.mirrorFirst, .together, .together, .pullFirst], [1, 1, 2, 2]))
     func theMirrorAndAPullCostOneCopy(_ order: Order, nodes count: Int) async throws {
         let image = try await OCIImage.push(to: registry, "app", layers: [base])
@@ -182,14 +166,17 @@ import Testing
         }
     }
 
+    private func store(_ bytes: [UInt8], as image: OCIImage, in mirror: MirrorRig, from origin: String?) throws {
+        let draft = try #require(try mirror.cache.begin(image.descriptor(1)))
+        try draft.file.writeAll(bytes, at: 0)
+        try mirror.cache.commit(draft, as: image.descriptor(1), checksums: [PieceChecksum(bytes)], from: origin)
+    }
+
     @Test(arguments: [true, false]) func aBlobOfUnknownOriginNeedsMatchingSamples(matches: Bool) async throws {
         let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(1) { nodes in
             let mirror: MirrorRig = nodes[0].mirror
-            let cache: BlobCache = mirror.endpoint.service.dependencies.cache
-            let draft = try cache.begin(image.digests[1], size: 1000)
-            try draft.file.writeAll(matches ? image.blobs[1] : image.blobs[1].map { ~$0 }, at: 0)
-            _ = try cache.commit(draft, image.digests[1], from: nil)
+            try store(matches ? image.blobs[1] : image.blobs[1].map { ~$0 }, as: image, in: mirror, from: nil)
             #expect(try await mirror.blob(1, of: image).body == image.blobs[1])
             #expect(mirror.bytes(from: "cache") == (matches ? 1000 : 0))
         }
@@ -199,10 +186,7 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [1000])
         try await with(1) { nodes in
             let mirror: MirrorRig = nodes[0].mirror
-            let cache: BlobCache = mirror.endpoint.service.dependencies.cache
-            let draft = try cache.begin(image.digests[1], size: 1000)
-            try draft.file.writeAll(image.blobs[1], at: 0)
-            _ = try cache.commit(draft, image.digests[1], from: "other.example/app")
+            try store(image.blobs[1], as: image, in: mirror, from: "other.example/app")
             for _ in 0..<2 { #expect(try await mirror.blob(1, of: image).body == image.blobs[1]) }
             #expect(mirror.bytes(from: "registry") == 1000 && mirror.bytes(from: "cache") == 1000)
         }
@@ -237,25 +221,12 @@ import Testing
         }
     }
 
-    @Test func aDraftReservesOnlyItsRemainderAndStopsAtMinFree() throws {
-        let directory = try TemporaryDirectory(prefix: "chunkd-mirror")
-        defer { withExtendedLifetime(directory) {} }
-        let budget = SpaceBudget(directory: directory.path)
-        let cache = try BlobCache(directory: directory.path + "/m", quota: 0, budget: budget) { _ in }
-        let draft = try cache.beginUncached(size: 100_000)
-        try draft.takeSpace(60_000)
-        let unwritten: UInt64 = budget.unwritten(on: try FileSystemSpace(at: directory.path))
-        #expect(unwritten <= 40_000)
-        budget.setMinFree(percent: 100)
-        #expect(throws: BlobCache.NoRoom.disk) { try draft.takeSpace(40_000) }
-    }
-
     @Test func aNodeWithoutRoomForASpoolStillUsesPeers() async throws {
         let image = try await push()
         try await with(2) { nodes in
             try await nodes[0].mirror.pull(image)
             try await awaitHolder(of: image, at: nodes[1])
-            nodes[1].rig.exchange.budget.setMinFree(percent: 100)
+            nodes[1].rig.spools.budget.setMinFree(percent: 100)
             try await nodes[1].mirror.pull(image)
             #expect(nodes[1].mirror.bytes(from: "peer") >= UInt64(base.count))
         }

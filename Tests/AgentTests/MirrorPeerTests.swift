@@ -160,7 +160,7 @@ import Testing
             #expect(peers.peers.contains { $0.receivedBytes == 1_000_000 && $0.receivedChunkBytes == 0 })
             #expect(ClusterDoctor.checks(peers, denied: nil).contains { $0.name == "peer bytes" && $0.status == .ok })
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
-            let whole = try #require(nodes[0].cluster?.partTable.providers.first?.parts)
+            let whole = try #require(nodes[0].images.first?.parts)
             let (holder, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
             let right = whole.part(1).request(asker: asker, holder: holder)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
@@ -188,8 +188,10 @@ import Testing
             _ = try await nodes[1].manifest(image)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             #expect(try await nodes[1].blob(1, of: image).body == image.blobs[1])
-            #expect(nodes[1].bytes(from: "registry") == 1_000_000 && nodes[1].bytes(from: "peer") == 0)
-            #expect(nodes[1].clusterMetrics.quarantined["wrong_bytes"].value == 1)
+            #expect(nodes[1].bytes(from: "registry") == 1_000_000 && nodes[1].bytes(from: "peer") == 1_000_000)
+            #expect(nodes[1].metrics.fetchErrors["peer", "wrong_bytes"].value == 1)
+            #expect(try await nodes[1].blob(0, of: image).body == image.blobs[0])
+            #expect(nodes[1].bytes(from: "peer") == 1_000_000)
         }
     }
 
@@ -205,7 +207,7 @@ import Testing
             // The node has lost all of the other image, so it must not announce it.
             for digest in other.digests { try Command.run("rm", nodes[0].path(digest)) }
             try await nodes.restart(0)
-            #expect(nodes[0].cluster?.partTable.providers.count == 1)
+            #expect(nodes[0].images.count == 1)
             let records = try Directory.names(nodes[0].directory + "/images")
             #expect(records == [image.manifest.hex])
 
@@ -232,8 +234,10 @@ import Testing
             #expect(try await nodes[0].manifest(thief, authorization: MirrorRig.good).head.status == 200)
             #expect(try await nodes[0].blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
             try await nodes.restart(0)
-            let shared = nodes[0].cluster?.partTable.providers ?? []
+            let shared = nodes[0].images
             #expect(shared.count == 2)
+            let stolen = thief.key(of: thief.digests[1]).key
+            #expect(nodes[0].cluster?.partTable.providers.contains { $0.parts.key == stolen } == false)
             for image in shared {
                 // As for a peer that can name the image.
                 let answer = await image.read(1, mayFetch: false, wait: .zero)
@@ -252,7 +256,7 @@ import Testing
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in
             // Of each image that peers may know, whether its names are keyed.
             func areKeyed() -> [Bool] {
-                nodes[0].cluster?.partTable.providers.map { $0.parts.key != nil } ?? []
+                nodes[0].images.map { $0.parts.key != nil }
             }
             try await nodes[0].pull(image, authorization: MirrorRig.good)
             #expect(areKeyed() == [false])
@@ -260,5 +264,12 @@ import Testing
             try await nodes.restart(0)
             #expect(areKeyed() == [true])
         }
+    }
+}
+
+extension MirrorRig {
+    /// What it announces under the IDs of whole images.
+    fileprivate var images: [any PartProvider] {
+        cluster?.partTable.providers.filter { $0.parts.kind == .imageBlobs } ?? []
     }
 }

@@ -17,6 +17,7 @@ import Testing
 @testable import AgentTelemetry
 @testable import Cluster
 @testable import Concurrency
+@testable import Downloads
 @testable import Fetching
 @testable import Images
 @testable import Mirror
@@ -28,9 +29,24 @@ struct OCIImage {
     let manifest: Digest
     /// Config and layers, in order.
     let blobs: [[UInt8]]
+    let digests: [Digest]
+    let document: [UInt8]
 
-    var digests: [Digest] { blobs.map { SHA256.hash($0) } }
+    init(repository: Reference, manifest: Digest, blobs: [[UInt8]], document: [UInt8] = []) {
+        self.repository = repository
+        self.manifest = manifest
+        self.blobs = blobs
+        self.document = document
+        digests = blobs.map { SHA256.hash($0) }
+    }
+
     var pulled: Reference { repository.pinned(to: manifest) }
+
+    func descriptor(_ number: Int) -> Descriptor {
+        Descriptor(mediaType: "", digest: digests[number], size: UInt64(blobs[number].count))
+    }
+
+    func key(of blob: Digest) -> LayerKey { LayerKey(host: repository.registry, blob, manifest: document) }
 
     /// Pushes an image with random layers of these sizes.
     static func push(
@@ -62,7 +78,7 @@ struct OCIImage {
         let bytes = try OCIJSON.encode(Manifest(config: descriptors[0], layers: Array(descriptors.dropFirst())))
         let manifest = try await client.pushManifest(bytes, mediaType: MediaTypes.ociManifest, to: repository)
         await client.shutDown()
-        return OCIImage(repository: repository, manifest: manifest, blobs: blobs)
+        return OCIImage(repository: repository, manifest: manifest, blobs: blobs, document: bytes)
     }
 }
 
@@ -84,7 +100,8 @@ final class MirrorRig: Sendable {
         _ host: String, directory: String, quota: UInt64 = 1 << 30, usesNodeCredentials: Bool = false,
         credential: RegistryCredential? = nil, sharing: SharingPolicy = SharingPolicy(),
         peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil,
-        on node: PullRig? = nil, limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
+        on node: PullRig? = nil, containerdBlobs: String? = nil,
+        limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
     ) async throws {
         (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         self.directory = directory
@@ -123,16 +140,12 @@ final class MirrorRig: Sendable {
         settings.quotaBytes = quota
         settings.usesNodeCredentials = usesNodeCredentials
         let engine: DownloadEngine = node?.puller.engine ?? DownloadEngine { false }
-        var exchange: LayerExchange? = node?.exchange
-        if let cluster, let disk {
-            exchange = LayerExchange(
-                cluster: cluster, budget: SpaceBudget(directory: directory), work: disk, logger: logger)
-        }
+        try Directory.create(directory, mode: 0o700)
         endpoint = try MirrorEndpoint(
-            settings, directory: directory, registry: configuration, cluster: node?.cluster ?? cluster,
-            sharing: sharing,
-            metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
-            downloader: BlobDownloader(engine: engine, exchange: exchange), limit: limit)
+            settings, directory: directory, engine: engine,
+            spools: node?.spools ?? SpoolTable(cluster: cluster, budget: SpaceBudget(directory: directory)),
+            registry: configuration, cluster: node?.cluster ?? cluster, sharing: sharing, metrics: metrics,
+            mirrorMetrics: mirrorMetrics, logger: logger, containerdBlobs: containerdBlobs, limit: limit)
         await endpoint.run()
     }
 
@@ -185,6 +198,9 @@ final class MirrorRig: Sendable {
             #expect(result.head.status == 200 && result.body == image.blobs[number], "blob \(number)")
         }
     }
+
+    var cache: BlobCache { endpoint.service.dependencies.cache }
+    var budget: SpaceBudget { endpoint.service.dependencies.spools.budget }
 
     func bytes(from source: String) -> UInt64 { mirrorMetrics.bytes[source].value }
 

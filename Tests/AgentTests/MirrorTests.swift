@@ -11,6 +11,7 @@ import Testing
 
 @testable import Agent
 @testable import AgentTelemetry
+@testable import Downloads
 @testable import Mirror
 
 @Suite("The mirror of ordinary images", .timeLimit(.minutes(3))) struct MirrorTests {
@@ -184,13 +185,14 @@ import Testing
         }
     }
 
-    @Test("a layer on disk is hashed once, however many ranges of it are asked for")
-    func hashedOnce() async throws {
+    @Test("a layer on disk is verified after a restart, and served in many ranges at once")
+    func manyRanges() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OCIImage.push(to: registry, "app", layers: [8_000_000])
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
             try await rig.pull(image)
-            #expect(rig.endpoint.service.dependencies.cache.hashedBytes == 0, "it was hashed on its way to the disk")
+            let stored = try #require(rig.cache.stored(image.descriptor(1)))
+            #expect(await stored.piece(1) != nil, "it was hashed on its way to the disk")
         }
         // A process that has hashed nothing yet.
         try await with(try await MirrorRig(registry.host, directory: directory.path + "/m")) { rig in
@@ -205,7 +207,7 @@ import Testing
                 }
                 try await group.waitForAll()
             }
-            #expect(rig.endpoint.service.dependencies.cache.hashedBytes == 8_000_000)
+            #expect(rig.bytes(from: "cache") == 8_000_000)
         }
     }
 
@@ -221,7 +223,7 @@ import Testing
         }
     }
 
-    @Test("what has no room is left to the registry")
+    @Test("what does not fit the quota is served without a copy")
     func noRoom() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OCIImage.push(to: registry, "app", layers: [2_000_000, 1000])
@@ -229,8 +231,8 @@ import Testing
             try await MirrorRig(registry.host, directory: directory.path + "/m", quota: 1_000_000)
         ) { rig in
             _ = try await rig.manifest(image)
-            #expect(try await rig.blob(1, of: image).head.status == 502)
-            #expect(rig.mirrorMetrics.failures["quota"].value == 1)
+            #expect(try await rig.blob(1, of: image).body == image.blobs[1])
+            #expect(rig.cache.bytes == 0 && rig.bytes(from: "registry") == 2_000_000)
             #expect(try await rig.blob(2, of: image).body == image.blobs[2])
         }
     }

@@ -15,11 +15,14 @@ import TestSupport
 import Testing
 
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 @testable import Mirror
 
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {
-    enum Kind: CaseIterable { case mirror, cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile }
+    enum Kind: CaseIterable {
+        case wholeBlobs, imagePieces, cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile
+    }
 
     /// A real provider that has all parts of private content.
     private struct Fixture {
@@ -34,7 +37,7 @@ import Testing
     @Test func wireIDsAreStable() throws {
         let manifest = SHA256.hash([1])
         let layer = Descriptor(mediaType: "", digest: SHA256.hash([2]), size: LayerPieces.size + 1)
-        let pieces = try #require(LayerPieces([layer], limit: .max))
+        let pieces = try #require(LayerPieces([layer]))
         let asker = try #require(NodeName("a"))
         let holder = try #require(NodeName("b"))
         func names(_ key: ManifestKey?) -> [String] {
@@ -62,6 +65,11 @@ import Testing
         ]
         #expect(names(nil) == plain)
         #expect(names(key) == keyed)
+        let layerKey = LayerKey(secret: manifest)
+        let (byKey, listed) = (
+            PartSet(layer, key: layerKey).part(1), PartSet(layerKey.name, pieces, key: layerKey.key).part(1)
+        )
+        #expect(byKey.id == listed.id && byKey.digest == listed.digest && byKey.size == 1 && byKey.tree == nil)
         let file = FileContent(digest: layer.digest, size: 1 << 30)
         let part: PeerPart = SharedFile(file, key: key).parts.part(17)
         #expect(part.id == WireID.layers(file.layerID, key: key) && part.tree == 1)
@@ -149,27 +157,29 @@ import Testing
         let pieces: [[UInt8]] = [Array(bytes[..<(4 << 20)]), Array(bytes[(4 << 20)...])]
         let file = SharedFile(FileContent(digest: SHA256.hash(bytes), size: UInt64(bytes.count)), key: key)
         switch kind {
-        case .mirror, .cachedLayer:
+        case .wholeBlobs, .imagePieces, .cachedLayer:
             try await mirror.pull(image, authorization: MirrorRig.good)
+            let (imageKey, layerKey) = (ManifestKey(manifest: image.document), image.key(of: image.digests[1]))
+            let id: WireID =
+                switch kind {
+                case .wholeBlobs: .partSet(image.manifest, key: imageKey)
+                case .imagePieces: .layers(image.manifest, key: imageKey)
+                default: .layers(layerKey.name, key: layerKey.key)
+                }
             let table: PartTable = node.cluster.partTable
-            for other in table.providers
-            where !(kind == .mirror ? other is MirrorProvider : other is CachedLayerProvider) {
+            for other in table.providers where other.parts.id != id || other.owner !== mirror.cache {
                 table.remove(other.parts.id, of: other.owner)
             }
-            return Fixture(expected: kind == .mirror ? image.blobs : pieces) {
-                // A blob stays until its last response has released it.
-                _ = await Wait.eventually(.seconds(60)) {
-                    _ = await mirror.endpoint.shrinkCache(by: .max, unusedFor: .zero)
-                    return mirror.endpoint.service.dependencies.cache.bytes == 0
-                }
+            return Fixture(expected: kind == .wholeBlobs ? image.blobs : pieces) {
+                _ = await mirror.endpoint.shrinkCache(by: .max, unusedFor: .zero)
             }
         case .layerSpool:
-            let pull: LayerSpool = try node.share(image, key: key, in: try File.memory(name: "spool"))
-            let download = PieceDownload(
-                table: try #require(pull.tables[file.content.digest]), store: pull, source: pull.source)
+            let pull: LayerSpool = node.share(image, in: try File.memory(name: "spool"))
+            let download = pull.download(from: pull.source)
             node.cluster.partTable.add(pull)
             for number in pieces.indices { _ = try await download.bytes(of: number) }
             download.confirm()
+            pull.end()
             return Fixture(expected: pieces) { node.cluster.partTable.remove(pull.parts.id, of: pull) }
         case .keptLayer, .keptInIndex:
             let kept: ContainerdBlobs = try keep(bytes, on: node, inIndex: kind == .keptInIndex)

@@ -10,6 +10,7 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import Downloads
 @testable import Images
 
 @Suite("Preheating", .timeLimit(.minutes(2)))

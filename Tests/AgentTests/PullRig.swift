@@ -16,6 +16,7 @@ import Testing
 @testable import AgentTelemetry
 @testable import Cluster
 @testable import Concurrency
+@testable import Downloads
 @testable import Fetching
 @testable import Images
 @testable import OCISpec
@@ -108,7 +109,7 @@ final class LayerGate: Sendable {
 /// A node in this process that pulls layers whole.
 final class PullRig: Sendable {
     let cluster: ClusterNode
-    let exchange: LayerExchange
+    let spools: SpoolTable
     let metrics = AgentMetrics()
     let gate: LayerGate
     private let client: GateClient
@@ -151,8 +152,7 @@ final class PullRig: Sendable {
                 clusterMetrics: ClusterMetrics(metrics.registry), logger: logger, disk: work, spans: SpanRecorder()),
             advertise: try #require(PeerAddress("127.0.0.1:\(port)")))
         self.cluster = cluster
-        exchange = LayerExchange(
-            cluster: cluster, budget: SpaceBudget(directory: directory), work: work, logger: logger)
+        spools = SpoolTable(cluster: cluster, budget: SpaceBudget(directory: directory))
         puller = LayerPuller(
             registry: registry, gate: client,
             layers: KnownLayers(
@@ -192,9 +192,9 @@ final class PullRig: Sendable {
         try await group.shutdownGracefully()
     }
 
-    /// Pulls the layers of an image that is shared by `key`, and expects them to be right.
+    /// Pulls the layers of an image, under keys from its manifest, and expects them to be right.
     /// - Parameter diffID: the digest of the only layer's archive, if that is compressed with gzip.
-    func pull(_ image: OCIImage, key: ManifestKey? = nil, diffID: Digest? = nil, from origin: PieceSource? = nil)
+    func pull(_ image: OCIImage, diffID: Digest? = nil, from origin: PieceSource? = nil)
         async throws
     {
         let layers = zip(image.digests, image.blobs).dropFirst().map { digest, bytes in
@@ -203,25 +203,22 @@ final class PullRig: Sendable {
                     mediaType: MediaTypes.ociLayerTar, digest: digest, size: UInt64(bytes.count)),
                 compression: diffID == nil ? .none : .gzip, diffID: diffID ?? digest)
         }
-        let digests = Array(image.digests.dropFirst())
-        let unit = LayerExchange.Unit(
-            name: image.manifest, key: key, layers: layers.map(\.descriptor), missing: digests)
-        let shared = await exchange.join([unit], from: source(image.pulled)).pulls[0]
-        defer { shared?.end() }
-        let routes = DownloadContext(pieces: digests.reduce(into: [:]) { $0[$1] = shared })
+        let named = layers.map { (blob: $0.descriptor, key: image.key(of: $0.descriptor.digest)) }
+        let shared = await spools.join(named, from: source(image.pulled))
+        defer { for spool in shared.values { spool.end() } }
+        let routes = DownloadContext(pieces: shared)
         try await puller.pull(layers, of: [origin ?? source(image.repository)], with: routes, progress: { _ in })
         #expect(gate.layers.isSuperset(of: layers.map(\.diffID)))
     }
 
-    /// Pieces of an image in a file of the test's own.
-    func share(_ image: OCIImage, key: ManifestKey? = nil, in file: File) throws -> LayerSpool {
-        let layers = zip(image.digests, image.blobs).dropFirst().map {
-            Descriptor(mediaType: MediaTypes.ociLayerTar, digest: $0, size: UInt64($1.count))
-        }
-        let pieces = try #require(LayerPieces(layers, limit: 1 << 30))
-        return LayerSpool(
-            PartSet(image.manifest, pieces, key: key), pieces, in: file,
-            try SpaceBudget(directory: directory).reserve(0), from: source(image.repository))
+    /// The spool of an image's first layer, in a file of the test's own.
+    func share(_ image: OCIImage, in file: File) -> LayerSpool {
+        let spool = LayerSpool(
+            image.descriptor(1), key: image.key(of: image.digests[1]), from: source(image.repository),
+            budget: SpaceBudget(directory: directory)
+        ) { BlobDraft(file) }
+        spool.begin()
+        return spool
     }
 
     func source(_ origin: Reference) -> PieceSource { puller.source(origin, for: nil, peers: cluster) }

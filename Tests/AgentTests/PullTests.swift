@@ -17,6 +17,7 @@ import Testing
 
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 
 @Suite("Layers that several nodes pull whole", .timeLimit(.minutes(3))) struct PullTests {
@@ -66,9 +67,7 @@ import Testing
     static func isKnown(_ node: PullRig, to other: PullRig) async -> Bool {
         await off {
             Wait.until(.seconds(20)) {
-                other.cluster.view.state.withLock { state in
-                    state.index.records(of: node.cluster.own).contains { $0.record.state == .complete }
-                }
+                node.cluster.partTable.providers.contains { other.cluster.knowsCompleteCopy(of: $0.parts.id) }
             }
         }
     }
@@ -96,11 +95,10 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [1_000_000, 1_000_001, 1_000_002])
         try await with(2, registry) { nodes in
             func isDownloadingAll(_ node: PullRig) async -> Bool {
-                guard let pull = node.cluster.partTable.providers.first else { return false }
-                for number in 0..<3 {
-                    guard case .coming = await pull.read(number, mayFetch: false, wait: .zero) else {
-                        return false
-                    }
+                let spools = node.cluster.partTable.providers
+                guard spools.count == 3 else { return false }
+                for spool in spools {
+                    guard case .coming = await spool.read(0, mayFetch: false, wait: .zero) else { return false }
                 }
                 return true
             }
@@ -136,7 +134,7 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
-            #expect(nodes[0].exchange.dropUnused() && !nodes[0].exchange.dropUnused())
+            #expect(nodes[0].spools.dropUnused() && !nodes[0].spools.dropUnused())
             try await nodes[1].pull(image)
             #expect(nodes[1].bytes(from: "peer") == 0)
         }
@@ -155,7 +153,7 @@ import Testing
             try await nodes[1].pull(image)
             let taken = nodes[1].bytes(from: "peer")
             #expect(taken == 9_000_000 && nodes[1].bytes(from: "registry/\(registry.host)") == 9_000_000)
-            nodes[1].exchange.dropUnused()
+            nodes[1].spools.dropUnused()
             try await nodes[1].pull(image)
             #expect(nodes[1].bytes(from: "peer") == taken)
             nodes[0].cluster.partTable.stopIntercepting()
@@ -164,18 +162,19 @@ import Testing
         }
     }
 
-    @Test("a node stops serving a damaged piece when a peer complains, and keeps the others")
-    func complaint() async throws {
+    @Test("a node never sends a piece that was damaged on its disk, and serves the others")
+    func damagedPiece() async throws {
         let registry = try RegistryFixture.start()
         let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         try await with(2, registry) { nodes in
             try await nodes[0].pull(image)
             let table = try #require(
-                nodes[0].exchange.keep(image.digests[1], from: image.repository)?.tables[image.digests[1]])
+                nodes[0].spools.keep(image.digests[1], from: image.repository)?.table)
             try #require(table.held[1]).file.writeAll([~image.blobs[1][5_000_000]], at: 5_000_000)
             try #require(await Self.isKnown(nodes[0], to: nodes[1]))
             try await nodes[1].pull(image)
-            #expect(await Wait.eventually(.seconds(30)) { table.held.keys.sorted() == [0, 2] })
+            #expect(table.held.keys.sorted() == [0, 2] && nodes[1].metrics.mismatches.value == 0)
+            #expect(nodes[1].bytes(from: "peer") == 9_000_000 - LayerPieces.size)
         }
     }
 
@@ -208,11 +207,10 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [9_000_000])
         let file = try [UInt8]().withUnsafeBytes { try File.sealed(name: "full", $0) }
         try await with(1, registry) { nodes in
-            let layer = image.digests[1]
-            let pull = try nodes[0].share(image, in: file)
-            pull.begin([layer])
-            let download = PieceDownload(table: try #require(pull.tables[layer]), store: pull, source: pull.source)
-            #expect(SHA256.hash(try await download.bytes(of: 0)) == SHA256.hash(Array(image.blobs[1].prefix(4 << 20))))
+            let pull = nodes[0].share(image, in: file)
+            let download = pull.download(from: pull.source)
+            let piece = try await download.bytes(of: 0)
+            #expect(SHA256.hash(piece) == SHA256.hash(Array(image.blobs[1].prefix(4 << 20))))
             #expect(pull.isLost && pull.size == 0)
             guard case .absent = await pull.read(1, mayFetch: true, wait: .zero) else {
                 Issue.record("a piece is fetched for peers")
@@ -332,7 +330,7 @@ import Testing
         let registry = try RegistryFixture.start(auth: .password)
         let image = try await OCIImage.push(to: registry, "app", layers: [5_000_000], credential: login)
         try await with(2, registry, credential: login) { nodes in
-            try await nodes[0].pull(image, key: ManifestKey(manifest: Array("manifest".utf8)))
+            try await nodes[0].pull(image)
             let (holder, asker) = (nodes[0].cluster, nodes[1].cluster.own)
             let whole = try #require(holder.partTable.providers.first?.parts)
             func isGiven(_ request: PartRequest, to asker: NodeName) async -> Bool {

@@ -14,6 +14,7 @@ import Zstandard
 
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 @testable import RegistryClient
 

@@ -10,6 +10,7 @@ import TestSupport
 import Testing
 
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 
 @Suite("Downloads of layers that the gate has", .timeLimit(.minutes(3))) struct RepeatedDownloadTests {
@@ -29,7 +30,7 @@ import Testing
         try await withLayer(of: isHonest ? 26_000_000 : 1000) { rig, image, honest in
             let blob: Descriptor = honest.descriptor
             let layer = isHonest ? honest : .init(descriptor: blob, compression: .none, diffID: SHA256.hash([1]))
-            let spool = try rig.share(image, in: try File.memory(name: "spool"))
+            let spool = rig.share(image, in: try File.memory(name: "spool"))
             var routes = DownloadContext(pieces: [blob.digest: spool])
             routes.proofLimit = { _ in
                 #expect(rig.puller.engine.flights.running.isEmpty, "other pulls of the layer do not wait")
@@ -39,7 +40,7 @@ import Testing
             let source = rig.puller.source(image.repository, for: nil, peers: nil)
             try await rig.puller.pull([layer], of: [source], with: routes) { _ in }
             #expect(rig.puller.layers.isObtained(layer.pair) == isHonest)
-            #expect(spool.tables[blob.digest]?.held.isEmpty == !isHonest)
+            #expect(spool.table.held.isEmpty == !isHonest)
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == blob.size)
         }
     }
@@ -68,8 +69,8 @@ import Testing
     @Test(arguments: [true, false]) func theIndexerFollowsAPullAndFetchesNothing(pullGoesOn: Bool) async throws {
         try await withLayer(of: 5_000_000) { rig, image, layer in
             let blob: Digest = layer.descriptor.digest
-            let spool = try rig.share(image, in: try File.memory(name: "spool"))
-            let table = try #require(spool.tables[blob])
+            let spool = rig.share(image, in: try File.memory(name: "spool"))
+            let table = spool.table
             let pull = PieceDownload(
                 table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
             let arriving = ArrivingLayers([blob: spool])
@@ -92,8 +93,8 @@ import Testing
         let isWritten = hasPeer || !isSlow
         try await withLayer(of: Int(LayerPieces.size) + 1000) { rig, image, layer in
             let (blob, file) = (layer.descriptor.digest, try File.memory(name: "spool"))
-            let spool = try rig.share(image, in: file)
-            let table = try #require(spool.tables[blob])
+            let spool = rig.share(image, in: file)
+            let table = spool.table
             let pull = PieceDownload(
                 table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
             var pulled = try await pull.bytes(of: 0)
@@ -115,10 +116,12 @@ import Testing
         }
     }
 
-    @Test func downloadsForTheIndexerTakeBackgroundSlots() async throws {
+    @Test(arguments: [true, false]) func downloadsForTheIndexerTakeBackgroundSlots(hasSpool: Bool) async throws {
         try await withLayer(of: 1000) { rig, image, layer in
             let pod: PieceSource = rig.source(image.repository)
-            let download = IndexerDownload(blob: layer.descriptor, spool: nil, source: pod)
+            // A spool that has not kept the layer's piece.
+            let spool = hasSpool ? rig.share(image, in: try File.sealed(name: "full", [])) : nil
+            let download = IndexerDownload(blob: layer.descriptor, spool: spool, source: pod)
             func fillSlots(_ free: Int) async throws {
                 try #require(download.canStart == (free > 0))
                 #expect(pod.engine.hasSlot(for: pod.download(layer.diffID, blob: layer.diffID, isFile: false)))

@@ -13,6 +13,7 @@ import Testing
 
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import Downloads
 @testable import Images
 @testable import RegistryClient
 

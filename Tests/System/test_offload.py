@@ -153,7 +153,8 @@ def test_agent_out_of_disk(fleet, registry):
         rig.run(*node.prefix, "sh", "-c", f"! head -c 257M /dev/zero > {node.state}/filler")
     pull.result()
     node.containerd.pull(registry.push("app:2", [layer(5)]))
-    assert node.metric("chunkd_mirror_failures_total") >= 2
+    assert node.metric("chunkd_mirror_failures_total") == 0
+    assert node.metric('chunkd_mirror_bytes_total{source="registry"}') >= 25 * MEBIBYTE
 
 
 @pytest.mark.long

@@ -5,6 +5,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import HTTPServing
@@ -67,6 +68,8 @@ package final class AgentRuntime: Sendable {
     private let indexerHTTP: IndexerHTTP?
     /// Nil unless an indexer keeps the cluster's indexes.
     private let indexOffers: IndexOffers?
+    /// Nil unless the agent has peers, and can read containerd's blobs.
+    private let containerdBlobs: ContainerdBlobs?
     /// Nil when no metrics are served.
     private let metricsEndpoint: MetricsEndpoint?
     /// Nil unless the Hub's clients are served.
@@ -133,15 +136,12 @@ package final class AgentRuntime: Sendable {
             indexer == nil
             ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
         self.indexRequests = indexRequests
-        let exchange = cluster.map { cluster in
-            let kept: ContainerdBlobs? = pod.containerdContent.map {
-                ContainerdBlobs(
-                    list: $0.list, directory: $0.blobs, cluster: cluster, policy: sharing, work: layerWork,
-                    logger: logger)
-            }
-            return LayerExchange(
-                cluster: cluster, budget: budget, work: layerWork, logger: logger, keepsAll: indexer != nil,
-                kept: kept)
+        let spools = SpoolTable(cluster: cluster, budget: budget, keepsAll: indexer != nil)
+        if let cluster, let (list, blobs) = pod.containerdContent {
+            containerdBlobs = ContainerdBlobs(
+                list: list, directory: blobs, cluster: cluster, policy: sharing, work: layerWork, logger: logger)
+        } else {
+            containerdBlobs = nil
         }
         let puller: LayerPuller = LayerPuller(
             registry: registry, gate: gate, layers: layers, work: layerWork, metrics: metrics, fetchQueue: fetchQueue,
@@ -150,18 +150,14 @@ package final class AgentRuntime: Sendable {
             registry: registry, gate: gate, fetchQueue: fetchQueue, catalogue: catalogue, content: content, disk: disk,
             metrics: metrics, logger: logger, cluster: cluster, publicManifests: publicManifests)
         if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: dependencies)) }
-        if let indexer, let exchange {
-            indexOffers = IndexOffers(indexer: indexer, exchange: exchange, puller: puller, node: dependencies)
-        } else {
-            indexOffers = nil
-        }
+        indexOffers = indexer.map { IndexOffers(indexer: $0, spools: spools, puller: puller, node: dependencies) }
         let indexes: IndexSources = IndexSources(
             dependencies, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository),
             onMissingIndex: { indexRequests?.ask($0) })
         mirror =
             settings.mirror.enabled
             ? try MirrorEndpoint(
-                settings.mirror, directory: directory + "/mirror", budget: budget,
+                settings.mirror, directory: directory + "/mirror", engine: puller.engine, spools: spools,
                 registry: MirrorReach.registry(configuration),
                 cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
@@ -169,12 +165,12 @@ package final class AgentRuntime: Sendable {
                     MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
                 },
                 containerdBlobs: pod.containerdBlobs,
-                downloader: puller.blobDownloader(exchange), limit: { [fetchQueue] in try await fetchQueue.pay($0) })
+                limit: { [fetchQueue] in try await fetchQueue.pay($0) })
             : nil
         images = ImageService(
-            dependencies, settings: settings, indexes: indexes, layers: layers, puller: puller, exchange: exchange,
+            dependencies, settings: settings, indexes: indexes, layers: layers, puller: puller, spools: spools,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
-            budget: budget, shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
+            shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         mirror?.onPull { [registry, pulls = images.pulls] pull in
             if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
             await pulls.noteMirrored(pull.image, document: pull.document, unconfirmed: pull.unconfirmed)
@@ -337,6 +333,7 @@ package final class AgentRuntime: Sendable {
         while !Task.isCancelled {
             try? await Task.sleep(for: Self.maintenanceInterval)
             await ports.update()
+            containerdBlobs?.maintain()
             await images.maintain()
             await forgetUnneededCredentials()
             guard .now >= nextTrim else { continue }

@@ -97,8 +97,8 @@ package struct PodEnvironment: Sendable {
         return (list, blobs)
     }
 
-    /// The directory of containerd's blobs on a mirror-only node, where the mirror serves them.
-    package var containerdBlobs: String? { mirrorSocket != nil ? self["CONTAINERD_BLOBS"] : nil }
+    /// The directory of containerd's blobs, which the mirror uses in place of its own copies.
+    package var containerdBlobs: String? { self["CONTAINERD_BLOBS"] }
 
     /// `ip:port` of the controller's Service.
     package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }

@@ -218,13 +218,6 @@ package final class ClusterNode: Sendable {
     /// Whether this node knows no other one that lives.
     package var isAlone: Bool { view.isAlone }
 
-    /// Whether a live member has a release that finds layers only by their image.
-    package var hasOlderMembers: Bool {
-        view.snapshot.membership.members.contains { member in
-            member.state == .alive && ["0.1.", "0.2."].contains(where: member.record.version.hasPrefix)
-        }
-    }
-
     /// Asks trackers whether a live peer has all of a blob, or the holders together do, under any of these ids.
     package func findsCompleteCopy(under ids: [WireID]) async -> Bool {
         if view.isAlone { return false }

@@ -39,7 +39,7 @@ package struct SharingPolicy: Sendable, Equatable {
         [.publicImage, .byCredentials].contains(policy(of: repository))
     }
 
-    package struct SharingKey: Sendable {
+    package struct SharingKey: Sendable, Equatable {
         /// The key for the image's names among peers; nil for a public image.
         package let key: ManifestKey?
     }

@@ -3,6 +3,7 @@ import Catalogue
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import Fetching
 import LinuxSystem
 import Logging
@@ -78,8 +79,7 @@ package final class ImageService: Sendable {
     package let resolver: ImageResolver
     package let pulls: PullSources
     package let queries: ImageQueries
-    /// Nil without peers.
-    private let exchange: LayerExchange?
+    private let spools: SpoolTable
     private let hydrator: Hydrator
     private let replayer: TraceReplayer
     package let evictor: Evictor
@@ -98,11 +98,10 @@ package final class ImageService: Sendable {
 
     package init(
         _ dependencies: ImageDependencies, settings: AgentSettings, indexes sources: IndexSources, layers: KnownLayers,
-        puller: LayerPuller, exchange: LayerExchange?, sharing: SharingPolicy, offers: IndexOffers?,
-        readDeadline: Duration,
-        budget: SpaceBudget, shrinkMirror: @escaping SpaceManager.Shrink
+        puller: LayerPuller, spools: SpoolTable, sharing: SharingPolicy, offers: IndexOffers?,
+        readDeadline: Duration, shrinkMirror: @escaping SpaceManager.Shrink
     ) {
-        (self.dependencies, self.exchange) = (dependencies, exchange)
+        (self.dependencies, self.spools) = (dependencies, spools)
         let loader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let copies: LayerCopies? = dependencies.cluster.map {
             LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))
@@ -128,12 +127,12 @@ package final class ImageService: Sendable {
             dependencies: dependencies, table: table, locks: locks, preheat: preheat, recorder: recorder,
             hydrator: hydrator,
             replayer: replayer, layers: layers, kept: KeptImages(dependencies, table, locks, preheat))
-        space = SpaceManager(dependencies, evictor, hydrator, exchange, settings, budget, shrinkMirror)
+        space = SpaceManager(dependencies, evictor, hydrator, spools, settings, shrinkMirror)
         let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
         dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(
             dependencies: dependencies, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
-            exchange: exchange, offers: offers, table: table, earlier: earlier,
+            spools: spools, offers: offers, table: table, earlier: earlier,
             access: LayerAccess(dependencies, table, puller))
         (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
         let files: FilePuller = FilePuller(
@@ -171,8 +170,7 @@ package final class ImageService: Sendable {
     /// served.
     @ImageActor
     package func maintain() async {
-        exchange?.dropExpired()
-        exchange?.kept?.maintain()
+        spools.maintain()
         if dependencies.gate.isAbsent { await space.keepFree() }
         guard sync.isSynced else { return }
         await recorder.noteUses(of: table.images(using: await dependencies.fetchQueue.snapshot().used))

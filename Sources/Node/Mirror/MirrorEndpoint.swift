@@ -3,10 +3,10 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import Glibc
 import HTTPServing
 import HTTPTransfer
-import Images
 import LinuxSystem
 import Logging
 import OCISpec
@@ -23,7 +23,7 @@ package final class MirrorEndpoint: Sendable {
     private static let diskThreads: Int = max(3, Processors.usable)
     /// Limit of requests per operation. It is low, since containerd goes on at the registry by itself.
     private static let attempts = 2
-    private static let contentStoreInterval: Duration = .seconds(10)
+    private static let maintenanceInterval: Duration = .seconds(5)
 
     let service: MirrorService
     private let settings: AgentSettings.Mirror
@@ -37,25 +37,28 @@ package final class MirrorEndpoint: Sendable {
     /// - Parameter containerdBlobs: the directory of containerd's blobs, if they may replace the cache's copies.
     /// - Parameter limit: waits until the rate limits allow so many bytes from a registry.
     package init(
-        _ settings: AgentSettings.Mirror, directory: String, budget: SpaceBudget? = nil,
+        _ settings: AgentSettings.Mirror, directory: String, engine: DownloadEngine, spools: SpoolTable,
         registry configuration: RegistryConfiguration,
         cluster: ClusterNode?, sharing: SharingPolicy, metrics: AgentMetrics,
         mirrorMetrics: MirrorMetrics, logger: Logger, outages: MirrorOutages? = nil, containerdBlobs: String? = nil,
-        downloader: BlobDownloader, limit: @escaping @Sendable (Int) async throws -> Void
+        limit: @escaping @Sendable (Int) async throws -> Void
     ) throws {
         self.settings = settings
         servedPort = ServedPort(.mirror, settings.listen, metrics, logger)
         registry = RegistryClient(
-            configuration: Self.impatient(configuration), budget: budget, observer: metrics.observe)
+            configuration: Self.impatient(configuration), budget: spools.budget, observer: metrics.observe)
         let disk: WorkQueue = try WorkQueue("mirror", threads: Self.diskThreads)
         let cache = try BlobCache(
-            directory: directory, quota: settings.quotaBytes, budget: budget, containerdBlobs: containerdBlobs,
+            directory: directory, quota: settings.quotaBytes, budget: spools.budget, work: disk,
+            containerdBlobs: containerdBlobs,
             softQuotaGrace: settings.isOnly ? BlobCache.rolloutTime : nil
-        ) { _ in
-            mirrorMetrics.evicted.increment()
+        ) { event in
+            switch event {
+            case .evicted: mirrorMetrics.evicted.increment()
+            case .sentToPeer(let bytes): mirrorMetrics.sentToPeers.increment(by: bytes)
+            }
         }
         let accesses: MirrorAccesses = MirrorAccesses(registry, nodeCredentials: settings.usesNodeCredentials)
-        // A peer's blob is served only once it is complete, so delaying it would leave containerd without progress.
         let meter = DownloadMeter(
             admit: { if $1 != nil { try await limit(Int($0)) } },
             record: { bytes, registry, _ in
@@ -67,7 +70,8 @@ package final class MirrorEndpoint: Sendable {
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
                 records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
-                sharing: sharing, downloader: downloader, meter: meter, metrics: metrics, mirrorMetrics: mirrorMetrics,
+                sharing: sharing, engine: engine, spools: spools, meter: meter, metrics: metrics,
+                mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))
         limitRegistries(configuration)
     }
@@ -94,8 +98,8 @@ package final class MirrorEndpoint: Sendable {
     }
 
     private func summary(of layer: Descriptor) -> BlobSummary {
-        let isHere: Bool = dependencies.cache.has(layer.digest, size: layer.size)
-        let size: UInt64 = min(layer.size, LayerExchange.maxUnitBytes)
+        let isHere: Bool = dependencies.cache.stored(layer) != nil
+        let size: UInt64 = min(layer.size, LayerPieces.maxBlobSize)
         let pieces = UInt64(LayerPieces.count(in: size))
         return BlobSummary(
             digest: layer.digest, rawBytes: size, residentBytes: isHere ? size : 0, chunks: pieces,
@@ -104,8 +108,9 @@ package final class MirrorEndpoint: Sendable {
 
     /// How the cluster view knows the shared images.
     package var identities: [Digest: ImageIdentity] {
-        service.imageTable.withLock { $0.all }.filter { $0.id != nil }.reduce(into: [:]) { identities, image in
-            identities[image.manifest] = ImageIdentity(image.manifest, from: image.repository.name, key: image.key)
+        service.imageTable.withLock { $0.all }.filter { $0.sharing != nil }.reduce(into: [:]) { identities, image in
+            identities[image.manifest] = ImageIdentity(
+                image.manifest, from: image.repository.name, key: image.sharing?.key)
         }
     }
 
@@ -118,10 +123,13 @@ package final class MirrorEndpoint: Sendable {
         return freed
     }
 
-    private func followContentStore() {
-        let task = Task { [dependencies] in
-            while (try? await Task.sleep(for: Self.contentStoreInterval)) != nil {
-                await dependencies.disk.run { dependencies.cache.followContentStore() }
+    private func maintain() {
+        let task = Task { [dependencies, clientSpace = service.clientSpace] in
+            // It runs once more when the mirror stops, so that a discarded layer outlasts a restart.
+            while !Task.isCancelled {
+                try? await Task.sleep(for: Self.maintenanceInterval)
+                clientSpace.expire()
+                await dependencies.disk.run { dependencies.cache.followContainerd() }
                 dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
             }
         }
@@ -159,8 +167,8 @@ package final class MirrorEndpoint: Sendable {
     package func run(
         waitsForImages: Bool = true, socket: String? = nil, onShortage: @escaping @Sendable () -> Void = {}
     ) async {
-        dependencies.downloader.offerToPulls(service)
-        if dependencies.cache.contentStore != nil { followContentStore() }
+        dependencies.engine.localBlobs.withLock { $0 = service }
+        maintain()
         let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
         service.restoring.withLock { $0 = restoring }
         if waitsForImages { await restoring.value }
@@ -203,7 +211,7 @@ package final class MirrorEndpoint: Sendable {
             await task?.value
         }
         service.pullObserver.withLock { $0 = nil }
-        dependencies.downloader.offerToPulls(nil)
+        dependencies.engine.localBlobs.withLock { $0 = nil }
         service.isStopped.store(true, ordering: .relaxed)
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }

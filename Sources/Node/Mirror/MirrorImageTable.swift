@@ -1,4 +1,5 @@
 import ChunkCore
+import Cluster
 import Integrity
 import OCISpec
 
@@ -12,16 +13,25 @@ struct MirrorImageTable {
         let repository: Reference
         /// Config and layers, each digest once.
         let blobs: [Descriptor]
-        /// Its name among peers; nil when it is not shared.
-        let id: WireID?
-        /// Nil for a public image.
-        let key: ManifestKey?
+        /// The manifest's bytes, from which the keys of its blobs are derived.
+        let document: [UInt8]
+        /// Nil when it is not shared.
+        let sharing: SharingPolicy.SharingKey?
         /// As the manifest lists them.
         let layers: [Descriptor]
-        /// The access that got its manifest, and the time until which that counts. Nil when the manifest came before a
-        /// restart.
-        fileprivate let access: (MirrorAccess, until: Duration)?
-        fileprivate var lastUsed: Duration
+        fileprivate var lastUsed: Duration = .zero
+
+        init(_ manifest: Manifest, bytes: [UInt8], of repository: Reference, sharing: SharingPolicy.SharingKey?) {
+            self.manifest = SHA256.hash(bytes)
+            self.repository = repository
+            self.sharing = sharing
+            document = bytes
+            layers = manifest.layers
+            var seen: Set<Digest> = []
+            blobs = ([manifest.config] + manifest.layers).filter { $0.size > 0 && seen.insert($0.digest).inserted }
+        }
+
+        func key(of blob: Digest) -> LayerKey { LayerKey(host: repository.registry, blob, manifest: document) }
     }
 
     private struct Location: Hashable {
@@ -34,8 +44,9 @@ struct MirrorImageTable {
         let repository: String
     }
 
-    /// Limit of images. Each shared one takes one of the 1,024 records that a node may have.
     static let maxImages = 256
+    /// Limit of the bytes of their manifests. Most have a few KiB, and a tenant's may have 4 MiB.
+    static let maxDocumentBytes = 16 << 20
     /// Limit of grants. A node pulls from fewer repositories in ten minutes.
     static let maxGrants = 1024
     /// Limit of places of blobs: 256 images of 64 blobs.
@@ -51,22 +62,20 @@ struct MirrorImageTable {
 
     var all: [Image] { images.values.sorted { $0.manifest < $1.manifest } }
 
-    func has(_ manifest: Digest) -> Bool { images[manifest] != nil }
+    subscript(manifest: Digest) -> Image? { images[manifest] }
 
-    /// Takes in an image. `access` has just got its manifest; it is nil when an earlier process got it. Returns the
-    /// images that were forgotten to make room, or because they had another name among peers.
-    mutating func note(
-        _ manifest: Digest, _ blobs: [Descriptor], of repository: Reference, id: WireID?, by access: MirrorAccess?,
-        key: ManifestKey? = nil, layers: [Descriptor] = [], now: Duration
-    ) -> [Image] {
+    /// Takes in an image. Returns those that were forgotten to make room, or because they had other names among peers.
+    mutating func note(_ image: Image, now: Duration) -> [Image] {
         var forgotten: [Image] = []
-        // With another key, the image is a different one to peers.
-        if let old = images[manifest], old.id != id { forgotten.append(old) }
-        images[manifest] = Image(
-            manifest: manifest, repository: repository, blobs: blobs, id: id, key: key, layers: layers,
-            access: access.map { ($0, now + Self.trusted) },
-            lastUsed: now)
-        while images.count > Self.maxImages,
+        if let old = images[image.manifest],
+            old.sharing != image.sharing || old.repository.registry != image.repository.registry
+        {
+            forgotten.append(old)
+        }
+        images[image.manifest] = image
+        images[image.manifest]?.lastUsed = now
+        while images.count > Self.maxImages
+            || images.values.reduce(0, { $0 + $1.document.count }) > Self.maxDocumentBytes,
             let oldest = images.values.min(by: { ($0.lastUsed, $0.manifest) < ($1.lastUsed, $1.manifest) })
         {
             images[oldest.manifest] = nil
@@ -120,16 +129,12 @@ struct MirrorImageTable {
     mutating func image(of repository: Reference, with blob: Digest, now: Duration) -> Image? {
         let found = images.values.filter { image in
             image.repository.name == repository.name && image.blobs.contains { $0.digest == blob }
-        }.max { ($0.id == nil ? 0 : 1, $0.lastUsed, $0.manifest) < ($1.id == nil ? 0 : 1, $1.lastUsed, $1.manifest) }
+        }.max {
+            ($0.sharing == nil ? 0 : 1, $0.lastUsed, $0.manifest) < (
+                $1.sharing == nil ? 0 : 1, $1.lastUsed, $1.manifest
+            )
+        }
         if let found { images[found.manifest]?.lastUsed = now }
         return found
     }
-
-    /// The image that peers know by this name.
-    func image(named id: WireID) -> Image? { images.values.first { $0.id == id } }
-}
-
-extension MirrorImageTable.Image {
-    /// The access with which its blobs may be fetched from the registry for a peer. Nil when there is none.
-    func access(now: Duration) -> MirrorAccess? { access.flatMap { now < $0.until ? $0.0 : nil } }
 }

@@ -1,96 +1,103 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import HTTPTransfer
-import Images
 import Integrity
 import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
-import Telemetry
 
 // Shares layers with peers and with this node's pulls: docs/internals/formats/mirror.md, "Among peers".
 extension MirrorService: LocalBlobs {
-    /// Limit of the wait for a layer's key, and of a pull's wait for a download that makes no progress.
+    /// Limit of the wait for a layer's sample.
     private static let timeout: Duration = .seconds(10)
 
     // MARK: - Downloads
 
-    /// The name under which a pull would divide the blob with peers. Nil if it is not shared.
-    func sharing(of blob: Descriptor, in image: MirrorImageTable.Image?, _ access: MirrorAccess) async
-        -> BlobDownloader.Sharing?
-    {
-        guard let cluster = dependencies.cluster, let image, let id = image.id else { return nil }
-        let isSinglePiece: Bool = blob.size <= LayerPieces.size
-        if dependencies.downloader.keepsPieces, image.largeLayers.contains(where: { $0.digest == blob.digest }) {
-            let mayHaveKey: Bool =
-                !cluster.hasOlderMembers && dependencies.sharing.sharesLayers(of: image.repository.name)
-            let unit: LayerExchange.Unit? = try? await withTimeout(Self.timeout) {
-                try await self.unit(of: blob, in: image, mayHaveKey: mayHaveKey, access.client)
+    /// The key under which a pull would divide the blob with peers. Nil if it is not shared.
+    func name(of request: BlobRequest) async -> (key: LayerKey, ignoresRanges: Bool)? {
+        guard let image = request.image, image.sharing != nil else { return nil }
+        var sampled: (key: LayerKey?, ignoresRanges: Bool)?
+        if dependencies.spools.keepsPieces, image.largeLayers.contains(where: { $0.digest == request.blob.digest }) {
+            sampled = try? await withTimeout(Self.timeout) {
+                try await self.sampledKey(of: request.blob, in: image, request.access.client)
             }
-            if let unit, unit.isOfLayer { return .pieces(unit) }
-            if !isSinglePiece { return .pieces(unit ?? image.unit(for: [blob.digest])) }
         }
-        guard isSinglePiece, let number = image.blobs.firstIndex(where: { $0.digest == blob.digest }) else {
-            return nil
-        }
-        return cluster.partTable.part(number, of: id).map { .part($0) }
+        return (sampled?.key ?? image.key(of: request.blob.digest), sampled?.ignoresRanges == true)
     }
 
-    /// The layer under its key if it has one, and otherwise as a part of its image. Throws if the repository does not
-    /// serve it to this client.
-    private func unit(
-        of blob: Descriptor, in image: MirrorImageTable.Image, mayHaveKey: Bool, _ client: RegistryClient
-    ) async throws -> LayerExchange.Unit {
+    /// The key that all images with this layer have, if there is one. Throws if the repository does not serve the layer to
+    /// this client.
+    private func sampledKey(of blob: Descriptor, in image: MirrorImageTable.Image, _ client: RegistryClient)
+        async throws -> (key: LayerKey?, ignoresRanges: Bool)
+    {
+        let mayHaveKey: Bool = dependencies.sharing.sharesLayers(of: image.repository.name)
         var config: [UInt8]? = mayHaveKey ? await dependencies.disk.run { self.cachedConfig(of: image) } : nil
         if mayHaveKey, config == nil {
             config = try await client.blob(image.blobs[0], of: image.repository, limit: OCILimits.maxConfigSize)
         }
         let layer: OCIImage.Layer? = image.tarLayers(config).first { $0.descriptor.digest == blob.digest }
-        var unit: LayerExchange.Unit = image.unit(for: [blob.digest])
-        if layer == nil, blob.size <= LayerPieces.size { return unit }
+        if layer == nil, blob.size <= LayerPieces.size { return (nil, false) }
         // Without ranges, the sample would cost each node the whole layer.
         let sample = Monitor<[UInt8]>([])
-        unit.ignoresRanges = try await client.blobRange(
+        let ignoresRanges: Bool = try await client.blobRange(
             blob.digest, of: image.repository, range: LayerKey.sampleRange(ofSize: blob.size), totalSize: blob.size,
             needsRange: true
         ) { bytes in
             sample.withLock { $0.append(contentsOf: bytes) }
             return .continue
         }.isRangeIgnored
-        guard let layer, !unit.ignoresRanges else { return unit }
-        return LayerExchange.Unit(
-            blob, key: LayerKey(host: image.repository.registry, layer, sample: sample.withLock { $0 }))
+        guard let layer, !ignoresRanges else { return (nil, ignoresRanges) }
+        return (LayerKey(host: image.repository.registry, layer, sample: sample.withLock { $0 }), false)
     }
 
-    // MARK: - Cached layers
+    // MARK: - Cached blobs
 
-    /// Announces an image's cached layers under their keys, and under the image's for peers that cannot derive those.
-    func shareLayers(of id: WireID) async {
-        guard let image = imageTable.withLock({ $0.image(named: id) }) else { return }
+    /// Announces an image's cached blobs under both of their keys, since a peer may be unable to take a sample.
+    func shareBlobs(of manifest: Digest) async {
+        guard let table = dependencies.cluster?.partTable, let image = imageTable.withLock({ $0[manifest] }),
+            let sharing = image.sharing
+        else { return }
         let cache: BlobCache = dependencies.cache
-        let cached: [Descriptor] = image.largeLayers.filter { cache.has($0.digest, size: $0.size) }
-        guard !cached.isEmpty else { return }
-        await dependencies.disk.run { [self] in
-            // Otherwise an older list of layers could replace a newer one.
+        let (own, layers): ([Descriptor], [OCIImage.Layer]) = await dependencies.disk.run { [self] in
+            // Otherwise an older list of blobs could replace a newer one.
             announcing.withLock { _ in
-                let own: [Descriptor] = image.layers.filter { cache.isKnown($0.digest, in: image.repository.name) }
-                if own.contains(where: { $0.size > LayerPieces.size }) { share(image.unit(for: own.map(\.digest))) }
-                for layer in image.tarLayers(cachedConfig(of: image)) {
-                    let blob: Descriptor = layer.descriptor
-                    guard cached.contains(blob), own.contains(blob),
-                        let sample = sample(of: blob, for: image.repository)
-                    else { continue }
-                    share(
-                        LayerExchange.Unit(blob, key: LayerKey(host: image.repository.registry, layer, sample: sample)))
+                let own: [Descriptor] = image.blobs.filter {
+                    cache.stored($0) != nil && cache.isKnown($0.digest, in: image.repository.name)
                 }
+                let forOlderPeers: [StoredParts?] = [
+                    StoredParts(blobs: image.blobs, of: manifest, key: sharing.key, allowed: own, in: cache),
+                    own.contains { $0.size > LayerPieces.size }
+                        ? StoredParts(layers: image.layers, of: manifest, key: sharing.key, allowed: own, in: cache)
+                        : nil,
+                ]
+                for case let parts? in forOlderPeers { table.add(parts) }
+                return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
             }
+        }
+        for blob in own { share(blob, key: image.key(of: blob.digest)) }
+        for layer in layers where layer.descriptor.size > BlobCache.smallSize && own.contains(layer.descriptor) {
+            guard let sample = await sample(of: layer.descriptor, for: image.repository) else { continue }
+            share(layer.descriptor, key: LayerKey(host: image.repository.registry, layer, sample: sample))
         }
     }
 
-    func share(_ unit: LayerExchange.Unit) {
-        if let provider = CachedLayerProvider(unit, of: self) { dependencies.cluster?.partTable.add(provider) }
+    func share(_ blob: Descriptor, key: LayerKey) {
+        if let parts = StoredParts(blob, key: key, in: dependencies.cache) {
+            dependencies.cluster?.partTable.add(parts)
+        }
+    }
+
+    /// Withdraws the names that come from an image's manifest.
+    func withdraw(_ image: MirrorImageTable.Image) {
+        let keys: [LayerKey] = image.blobs.map { image.key(of: $0.digest) }
+        let key: ManifestKey? = image.sharing?.key
+        let ids: [WireID] = [.partSet(image.manifest, key: key), .layers(image.manifest, key: key)]
+        for id in ids + keys.map({ .layers($0.name, key: $0.key) }) {
+            dependencies.cluster?.partTable.remove(id, of: dependencies.cache)
+        }
     }
 
     /// It blocks.
@@ -119,60 +126,45 @@ extension MirrorService: LocalBlobs {
     }
 
     /// The bytes that a repository must serve for the right to a cached layer. Nil if no sample gives it that right,
-    /// because of the policy, or because the layer came from another registry. It blocks.
-    private func sample(of blob: Descriptor, for repository: Reference) -> [UInt8]? {
-        guard let origin = dependencies.cache.origin(of: blob.digest, at: repository.registry),
-            [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers),
-            let sample = cachedBytes(LayerKey.sampleRange(ofSize: blob.size), of: blob)
-        else { return nil }
+    /// because of the policy, or because the layer came from another registry.
+    private func sample(of blob: Descriptor, for repository: Reference) async -> [UInt8]? {
+        let sample: [UInt8]? = await dependencies.disk.run { [self] in
+            guard let origin = dependencies.cache.origin(of: blob.digest, at: repository.registry),
+                [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers)
+            else { return nil }
+            return cachedBytes(LayerKey.sampleRange(ofSize: blob.size), of: blob)
+        }
         // Pages that a power cut has lost read as zeros, and anyone could guess such a sample.
-        let mayBeTorn: Bool = sample.count(where: { $0 == 0 }) >= sample.count / 2
-        if mayBeTorn, dependencies.cache.open(blob.digest, size: blob.size, trust: Self.diskTrust) == nil { return nil }
-        return sample
+        guard let sample, sample.count(where: { $0 == 0 }) >= sample.count / 2 else { return sample }
+        return await dependencies.cache.stored(blob)?.verify() == true ? sample : nil
     }
 
     private func cachedBytes(_ range: Range<UInt64>, of blob: Descriptor) -> [UInt8]? {
-        dependencies.cache.unverifiedFile(blob.digest).flatMap { MirrorBytes.read(range, of: $0) }
+        dependencies.cache.stored(blob)?.read(range)?.bytes
     }
 
     // MARK: - For pulls
 
-    func piece(
-        _ range: Range<UInt64>, of blob: Descriptor, in repository: Reference, mayWait: Bool, fetcher: PieceFetcher
-    ) async -> [UInt8]? {
+    func piece(_ number: Int, of blob: Descriptor, in repository: Reference, fetcher: PieceFetcher) async -> [UInt8]? {
         let cache: BlobCache = dependencies.cache
-        let disk: WorkQueue = dependencies.disk
-        if mayWait, let running = downloads.running(blob.digest), running.download.repository == repository.name,
-            running.download.blob.size == blob.size
-        {
-            var offset: UInt64 = 0
-            // The download reports its own failure.
-            while let (file, end) = try? await running.bytes(from: offset, within: Self.timeout) {
-                if end >= range.upperBound { return await disk.run { MirrorBytes.read(range, of: file) } }
-                offset = end
-            }
-        }
-        guard cache.has(blob.digest, size: blob.size) else { return nil }
-        if await disk.run({ cache.origin(of: blob.digest, at: repository.registry) }) != repository.name {
-            guard let sample = await disk.run({ self.sample(of: blob, for: repository) }) else { return nil }
+        guard let stored = cache.stored(blob) else { return nil }
+        if await dependencies.disk.run({ cache.origin(of: blob.digest, at: repository.registry) }) != repository.name {
+            guard let sample = await sample(of: blob, for: repository) else { return nil }
             if !imageTable.withLock({ $0.has(blob.digest, in: repository) }) {
                 let served = try? await fetcher.piece(LayerKey.sampleRange(ofSize: blob.size), of: blob, in: repository)
                 guard served == sample else { return nil }
                 await note(blob.digest, in: repository)
             }
         }
-        guard let lease = await open(blob.digest, size: blob.size, trust: Self.diskTrust) else { return nil }
-        return await disk.run { MirrorBytes.read(range, of: lease.file) }
+        guard await stored.verify() == true else { return nil }
+        cache.noteUse(of: blob.digest)
+        return await stored.piece(number)?.bytes
     }
 }
 
 extension MirrorImageTable.Image {
     /// The sample of a smaller layer would cost about as much as the layer.
     fileprivate var largeLayers: [Descriptor] { layers.filter { $0.size > BlobCache.smallSize } }
-
-    fileprivate func unit(for wanted: [Digest]) -> LayerExchange.Unit {
-        LayerExchange.Unit(name: manifest, key: key, layers: layers, missing: wanted)
-    }
 
     /// Empty unless this is a container image.
     fileprivate func tarLayers(_ config: [UInt8]?) -> [OCIImage.Layer] {

@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import Integrity
 import LinuxSystem
 import Logging
@@ -51,22 +52,13 @@ extension MirrorService {
             let sharing = await dependencies.sharing.sharing(
                 of: reference.name, manifest: record.manifest, isPublic: isPublic)
         else { return digest }
-        let blobs = Self.blobs(of: manifest)
-        guard let cluster = dependencies.cluster,
-            blobs.contains(where: { dependencies.cache.has($0.digest, size: $0.size) })
-        else {
+        let image = MirrorImageTable.Image(
+            manifest, bytes: record.manifest, of: reference.byDigest(digest), sharing: sharing)
+        guard dependencies.cluster != nil, image.blobs.contains(where: { dependencies.cache.stored($0) != nil }) else {
             return digest
         }
-        let image = MirrorProvider(digest, blobs, key: sharing.key, of: self)
-        let isNew = imageTable.withLock { imageTable in
-            guard !imageTable.has(digest) else { return false }
-            _ = imageTable.note(
-                digest, blobs, of: reference.byDigest(digest), id: image.parts.id, by: nil, key: sharing.key,
-                layers: manifest.layers, now: now)
-            return true
-        }
-        if isNew { cluster.partTable.add(image) }
-        await shareLayers(of: image.parts.id)
+        imageTable.withLock { if $0[digest] == nil { _ = $0.note(image, now: now) } }
+        await shareBlobs(of: digest)
         return nil
     }
 
@@ -82,11 +74,12 @@ extension MirrorService {
     }
 
     /// Remembers a shared image over restarts.
-    func remember(_ image: PartSet, _ manifest: [UInt8], of reference: Reference) async {
+    func remember(_ image: MirrorImageTable.Image) async {
+        let name: String = image.repository.name
         // An image that is public only by the settings is not recorded as public, since the settings may be others at
         // the next start.
-        let isPublic = image.key == nil && dependencies.sharing.policy(of: reference.name) == .byCredentials
-        let record = ImageRecords.Record(name: reference.name, isPublic: isPublic, manifest: manifest)
+        let isPublic = image.sharing?.key == nil && dependencies.sharing.policy(of: name) == .byCredentials
+        let record = ImageRecords.Record(name: name, isPublic: isPublic, manifest: image.document)
         await write { [records = dependencies.records] in try records.write(record) }
     }
 

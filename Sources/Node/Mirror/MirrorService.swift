@@ -2,10 +2,9 @@ import AgentTelemetry
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import HTTPServing
 import HTTPTransfer
-import Images
-import Integrity
 import Logging
 import OCISpec
 import RegistryClient
@@ -14,8 +13,8 @@ import Telemetry
 
 /// Answers containerd's requests for OCI images: docs/internals/formats/mirror.md. Thread-safe; never blocks.
 ///
-/// The mirror refuses at once what it cannot do, and containerd goes on to the registry. So a pull never fails because
-/// of the mirror.
+/// The mirror refuses at once what it cannot do, and containerd goes on to the registry. Only a member that forges
+/// pieces can make a pull fail, once.
 final class MirrorService: HTTPResponder {
     struct Dependencies: Sendable {
         let registries: Set<String>
@@ -26,7 +25,8 @@ final class MirrorService: HTTPResponder {
         let disk: WorkQueue
         let cluster: ClusterNode?
         let sharing: SharingPolicy
-        let downloader: BlobDownloader
+        let engine: DownloadEngine
+        let spools: SpoolTable
         let meter: DownloadMeter
         let metrics: AgentMetrics
         let mirrorMetrics: MirrorMetrics
@@ -50,13 +50,15 @@ final class MirrorService: HTTPResponder {
     /// Held while cached layers are announced.
     let announcing = Mutex(())
     let isStopped = Atomic(false)
-    /// Blobs that are being hashed.
-    private let openings: SingleFlight<Digest, BlobCache.Lease?> = SingleFlight()
+    let clientSpace: ClientSpace
+    /// Pieces in flight beyond the first of each blob: 64 MiB of memory.
+    let extraPieces = SharedAllowance(16)
     private let start = ContinuousClock.now
 
     init(_ dependencies: Dependencies) {
         self.dependencies = dependencies
-        downloads = MirrorDownloads(dependencies.cache, slots: dependencies.downloader.slot)
+        downloads = MirrorDownloads { [engine = dependencies.engine] in engine.mirrorSlot(for: $0.blob) }
+        clientSpace = ClientSpace(spools: dependencies.spools, cache: dependencies.cache)
         dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
     }
 
@@ -146,44 +148,25 @@ final class MirrorService: HTTPResponder {
             on: image)
     }
 
-    /// Takes in an image. Returns once there was time to find peers that pull it as well.
     private func note(
         _ manifest: Manifest, _ found: FetchedManifest, _ reference: Reference, _ access: MirrorAccess,
         _ consent: Consent
     ) async {
-        let (digest, blobs) = (found.descriptor.digest, Self.blobs(of: manifest))
-        guard !blobs.isEmpty else { return }
         let sharing: SharingPolicy.SharingKey? = await dependencies.sharing.sharing(
             of: reference.name, manifest: found.bytes
         ) {
             await Self.isPublic(reference, access, consent)
         }
-        let image: MirrorProvider? =
-            dependencies.cluster == nil ? nil : sharing.map { MirrorProvider(digest, blobs, key: $0.key, of: self) }
-        let forgotten = imageTable.withLock {
-            $0.note(
-                digest, blobs, of: reference, id: image?.parts.id, by: access, key: sharing?.key,
-                layers: manifest.layers, now: now)
-        }
-        for old in forgotten {
-            if let id = old.id { dependencies.cluster?.partTable.remove(id, of: dependencies.cache) }
-            dependencies.cluster?.partTable.remove(.layers(old.manifest, key: old.key), of: dependencies.cache)
+        let image = MirrorImageTable.Image(
+            manifest, bytes: found.bytes, of: reference, sharing: dependencies.cluster == nil ? nil : sharing)
+        guard !image.blobs.isEmpty else { return }
+        for old in imageTable.withLock({ $0.note(image, now: now) }) {
+            withdraw(old)
             await forget(old.manifest)
         }
-        guard let image else { return }
-        await remember(image.parts, found.bytes, of: reference)
-        await shareLayers(of: image.parts.id)
-        await dependencies.cluster?.partTable.join([image])
-    }
-
-    /// Config and layers, each digest once.
-    static func blobs(of manifest: Manifest) -> [Descriptor] {
-        var blobs: [Descriptor] = []
-        for blob in [manifest.config] + manifest.layers
-        where blob.size > 0 && !blobs.contains(where: { $0.digest == blob.digest }) {
-            blobs.append(blob)
-        }
-        return blobs
+        guard image.sharing != nil else { return }
+        await remember(image)
+        await shareBlobs(of: image.manifest)
     }
 
     private static func isPublic(_ reference: Reference, _ access: MirrorAccess, _ consent: Consent) async -> Bool {
@@ -239,7 +222,9 @@ final class MirrorService: HTTPResponder {
             answer.headers.append(("Content-Length", String(range.count)))
         } else {
             do throws(MirrorDownloads.Refusal) {
-                let body = try await body(digest, size, range, image, reference, access)
+                let blob = Descriptor(mediaType: "", digest: digest, size: size)
+                let body = try await body(
+                    range, BlobRequest(blob: blob, image: image, reference: reference, access: access))
                 answer.body = .stream(body, length: UInt64(range.count))
             } catch {
                 guard let config = await config(digest, of: image), config.count == size else {
@@ -252,97 +237,67 @@ final class MirrorService: HTTPResponder {
         return answer
     }
 
-    /// Bytes on disk that were hashed within this time are given to containerd without another check, so that a pull in
-    /// many ranges has them hashed once. If a file is damaged within this time, a pull fails, and a later attempt finds
-    /// the damage.
-    static let diskTrust = Duration.seconds(300)
-
-    /// The blob on disk, if it is here and undamaged. If it has to be hashed, that is done once for all requests that
-    /// come meanwhile.
-    func open(_ digest: Digest, size: UInt64, trust: Duration) async -> BlobCache.Lease? {
-        let (cache, disk) = (dependencies.cache, dependencies.disk)
-        guard cache.has(digest, size: size) else { return nil }
-        if cache.isVerified(digest, within: trust) {
-            return await disk.run { cache.open(digest, size: size, trust: trust) }
-        }
-        return try? await openings.run(digest) { await disk.run { cache.open(digest, size: size, trust: trust) } }
-    }
-
     /// The bytes of a range, from disk or as they arrive. Throws before the first byte when there will be none.
-    private func body(
-        _ digest: Digest, _ size: UInt64, _ range: Range<UInt64>, _ image: MirrorImageTable.Image?,
-        _ reference: Reference,
-        _ access: MirrorAccess
-    ) async throws(MirrorDownloads.Refusal) -> MirrorBytes {
-        let disk = dependencies.disk
-        let isCached: Bool = dependencies.cache.has(digest, size: size)
-        let blob = Descriptor(mediaType: "", digest: digest, size: size)
-        if isCached { await learnOrigin(of: blob, from: reference, access) }
-        if isCached, await !isForeign(digest, to: reference) {
-            guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
-            if let lease = await open(digest, size: size, trust: Self.diskTrust) {
+    private func body(_ range: Range<UInt64>, _ request: BlobRequest) async throws(MirrorDownloads.Refusal)
+        -> MirrorBytes
+    {
+        let (blob, cache) = (request.blob, dependencies.cache)
+        let stored: StoredBlob? = cache.stored(blob)
+        if stored != nil { await learnOrigin(of: blob, from: request.reference, request.access) }
+        if let stored, await dependencies.disk.run({ !cache.isForeign(blob.digest, to: request.reference.registry) }) {
+            guard await isOf(request.reference, blob.digest, request.access) else { throw .outcome(.notFound) }
+            if await stored.verify() == true, let body = try? await bytes(range, of: blob, from: source(stored)) {
                 dependencies.mirrorMetrics.bytes["cache"].increment(by: UInt64(range.count))
-                return MirrorBytes(range, disk) { _ in .file(lease.file, end: size) }
+                return body
             }
         }
         // A request that was cancelled while the blob was being hashed must not download it again.
         if Task.isCancelled { throw .failed(.stopping) }
-        let running: MirrorDownloads.Running
+        await dependencies.disk.run { [clientSpace] in clientSpace.noteServing(blob, from: range.lowerBound) }
+        let source: MirrorBytes.Source
         do throws(MirrorDownloads.Refusal) {
-            running = try download(blob, image, reference, access, replacesCached: isCached)
+            source = try download(request, from: range.lowerBound, replacesCached: stored != nil)
         } catch {
             guard case .cached = error else { throw error }
-            return try await body(digest, size, range, image, reference, access)
+            return try await body(range, request)
         }
-        guard await isOf(reference, digest, access) else { throw .outcome(.notFound) }
-        guard running.isFrom(reference.registry) else { throw .outcome(.busy) }
-        try await running.awaitUse(by: reference.name)
-        let origin: @Sendable (UInt64) async -> UInt8? = { await Self.byte(at: $0, of: digest, reference, access) }
-        let first: MirrorBytes.Place
-        do throws(MirrorDownload.Failure) {
-            first = try await running.place(of: range.lowerBound, origin: origin)
-        } catch {
-            throw .failed(error)
-        }
-        return MirrorBytes(range, disk) { offset in
-            // The reason of a failure was counted and logged by the download.
-            offset == range.lowerBound ? first : try? await running.place(of: offset, origin: origin)
+        do { return try await bytes(range, of: blob, from: source) } catch {
+            throw .failed(error as? MirrorDownloads.Failure ?? (Task.isCancelled ? .stopping : .registry))
         }
     }
 
-    /// Nil if the registry does not send it soon. The download may still succeed with peers.
-    private static func byte(at offset: UInt64, of blob: Digest, _ repository: Reference, _ access: MirrorAccess) async
-        -> UInt8?
-    {
-        if offset > LayerPieces.size, access.client.ignoresRanges(repository.registry) { return nil }
-        let buffer = BlobBuffer(capacity: 1)
-        _ = try? await withTimeout(.seconds(5)) {
-            try await access.client.blobRange(blob, of: repository, range: offset..<offset + 1) { bytes in
-                buffer.writeAll(bytes, at: 0)
-                return .continue
+    private func source(_ stored: StoredBlob) -> MirrorBytes.Source {
+        { [cache = dependencies.cache] range, _ in
+            guard let (file, _) = await stored.piece(Int(range.lowerBound / LayerPieces.size)) else {
+                throw MirrorDownloads.Failure.disk
             }
+            cache.noteUse(of: stored.blob.digest)
+            return .piece(.file(file))
         }
-        return buffer.bytes.first
     }
 
-    func isForeign(_ digest: Digest, to repository: Reference) async -> Bool {
-        await dependencies.disk.run { [cache = dependencies.cache] in cache.isForeign(digest, to: repository.registry) }
+    private func bytes(_ range: Range<UInt64>, of blob: Descriptor, from source: @escaping MirrorBytes.Source)
+        async throws -> MirrorBytes
+    {
+        try await MirrorBytes(range, dependencies.disk) { [clientSpace, disk = dependencies.disk] wanted, offset in
+            await disk.run { clientSpace.noteServing(blob, from: offset) }
+            return try await source(wanted, offset)
+        }
     }
 
-    /// Whether a blob that is here, or on its way, belongs to this repository.
+    /// Whether a cached blob belongs to this repository.
     ///
     /// A manifest may name a blob that its registry does not have and that another image brought here. So a blob that
     /// was fetched for another repository is given only when the registry confirms that this one has it too.
-    func isOf(_ repository: Reference, _ digest: Digest, _ access: MirrorAccess?) async -> Bool {
+    private func isOf(_ repository: Reference, _ digest: Digest, _ access: MirrorAccess) async -> Bool {
         if imageTable.withLock({ $0.has(digest, in: repository) }) { return true }
-        if downloads.running(digest)?.download.repository == repository.name { return true }
         let cache = dependencies.cache
         if await dependencies.disk.run({ cache.isKnown(digest, in: repository.name) }) {
             imageTable.withLock { $0.note(digest, in: repository) }
             return true
         }
         // If the registry refuses or does not answer, the client has to ask it directly.
-        guard let access, (try? await access.client.blobSize(digest, of: repository)) != nil else { return false }
+        guard (try? await access.client.blobSize(digest, of: repository)) != nil else { return false }
         await note(digest, in: repository)
         return true
     }
@@ -361,12 +316,12 @@ final class MirrorService: HTTPResponder {
         // Registries allow accounts more requests than anonymous clients.
         case .rateLimited where access.credential == nil: return challenge(kind, reference)
         case .notFound: return refuse(kind, .notFound)
-        case .cancelled: return refuse(kind, MirrorDownload.Failure.stopping.rawValue, status: 502)
+        case .cancelled: return refuse(kind, MirrorDownloads.Failure.stopping.rawValue, status: 502)
         default:
             dependencies.logger.warning(
                 "the mirror could not query the registry; containerd falls back to it",
                 metadata: ["repository": "\(reference.name)", "kind": "\(kind.rawValue)", "error": "\(error)"])
-            return refuse(kind, MirrorDownload.Failure.registry.rawValue, status: 502)
+            return refuse(kind, MirrorDownloads.Failure.registry.rawValue, status: 502)
         }
     }
 

@@ -1,4 +1,5 @@
 import ControlAPI
+import Downloads
 import Images
 import OCISpec
 import RegistryClient

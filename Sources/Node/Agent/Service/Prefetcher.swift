@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Catalogue
 import ChunkCore
+import Cluster
 import Concurrency
 import ControlAPI
 import FetchScheduling

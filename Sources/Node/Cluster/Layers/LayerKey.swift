@@ -21,6 +21,11 @@ package struct LayerKey: Hashable, Sendable {
         secret = SHA256.hash(Array("chunkd layer key 1\0\(host)\0".utf8) + names + sample)
     }
 
+    /// The key of a blob whose sample cannot or must not be used. Only nodes that have the manifest can derive it.
+    package init(host: String, _ blob: Digest, manifest: [UInt8]) {
+        secret = SHA256.hash(Array("chunkd blob key 1\0\(host)\0".utf8) + blob.rawBytes + manifest)
+    }
+
     /// The end of the compressed layer, which depends on all that precedes it.
     package static func sampleRange(ofSize size: UInt64) -> Range<UInt64> { size - min(size, sampleSize)..<size }
 

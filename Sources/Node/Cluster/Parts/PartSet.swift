@@ -9,12 +9,12 @@ import PeerNetwork
 /// The content index treats a set like a blob of chunks. So one record says which parts a node has, and the
 /// rendezvous names another node for each of them.
 package struct PartSet: Sendable {
-    enum Kind { case imageBlobs, imagePieces, layerPieces, filePieces }
+    enum Kind { case imageBlobs, layerPieces, filePieces }
 
     private enum Contents {
         case listed([Descriptor], digests: [Digest?])
-        /// A file can have too many pieces to list.
-        case file(layer: Digest, size: UInt64)
+        /// One blob can have too many pieces to list.
+        case pieces(layer: Digest, size: UInt64)
     }
 
     /// Number of fetch trees per file. Only their roots contact the origin, which bounds the requests that count
@@ -28,10 +28,10 @@ package struct PartSet: Sendable {
     package let key: ManifestKey?
     let kind: Kind
     private let contents: Contents
-    /// The fetch tree of all listed parts; nil if each has its own.
+    /// The fetch tree of all parts; nil if each has its own.
     private var tree: UInt64?
 
-    /// The config and layers of an image in the manifest's order, each digest once.
+    /// The config and layers of an image in the manifest's order, each digest once. Only releases up to 0.4.0 request these.
     package init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?) {
         id = .partSet(manifest, key: key)
         self.key = key
@@ -39,29 +39,39 @@ package struct PartSet: Sendable {
         contents = .listed(blobs, digests: blobs.map(\.digest))
     }
 
-    /// The pieces of an image's layers, or of a single layer under its own key.
-    package init(
-        _ name: Digest, _ pieces: LayerPieces, key: ManifestKey?, isOfLayer: Bool = false, hasOneTree: Bool = false
-    ) {
-        tree = hasOneTree ? 0 : nil
-        let descriptors: [Descriptor] = pieces.descriptors
-        id = .layers(name, key: key)
+    /// The pieces of all layers of an image. Only releases up to 0.4.0 request these.
+    package init(_ manifest: Digest, _ pieces: LayerPieces, key: ManifestKey?) {
+        let descriptors: [Descriptor] = pieces.all.map { layer, number in
+            Descriptor(
+                mediaType: "", digest: WireID.piece(UInt32(number), of: layer.digest),
+                size: UInt64(LayerPieces.range(of: number, in: layer.size).count))
+        }
+        id = .layers(manifest, key: key)
         self.key = key
-        kind = isOfLayer ? .layerPieces : .imagePieces
+        kind = .layerPieces
         contents = .listed(descriptors, digests: descriptors.map(\.digest))
+    }
+
+    /// The pieces of a compressed blob under its key.
+    package init(_ blob: Descriptor, key: LayerKey, hasOneTree: Bool = false) {
+        tree = hasOneTree ? 0 : nil
+        id = .layers(key.name, key: key.key)
+        self.key = key.key
+        kind = .layerPieces
+        contents = .pieces(layer: blob.digest, size: blob.size)
     }
 
     init(file layer: Digest, size: UInt64, key: ManifestKey?) {
         id = .layers(layer, key: key)
         self.key = key
         kind = .filePieces
-        contents = .file(layer: layer, size: size)
+        contents = .pieces(layer: layer, size: size)
     }
 
     package var count: Int {
         switch contents {
         case .listed(let parts, _): parts.count
-        case .file(_, let size): LayerPieces.count(in: size)
+        case .pieces(_, let size): LayerPieces.count(in: size)
         }
     }
 
@@ -70,13 +80,14 @@ package struct PartSet: Sendable {
         case .listed(let parts, _):
             PeerPart(
                 kind: kind == .imageBlobs ? .blob : .piece, id: id, number: number, count: count, key: key,
-                digest: parts[number].digest, size: parts[number].size, tree: tree)
-        case .file(let layer, let size):
+                digest: parts[number].digest, size: parts[number].size)
+        case .pieces(let layer, let size):
             PeerPart(
                 kind: .piece, id: id, number: number, count: count, key: key,
                 digest: WireID.piece(UInt32(number), of: layer),
                 size: UInt64(LayerPieces.range(of: number, in: size).count),
-                tree: UInt64(number % Self.treesPerFile), timeLimit: Self.filePieceTime)
+                tree: kind == .filePieces ? UInt64(number % Self.treesPerFile) : tree,
+                timeLimit: kind == .filePieces ? Self.filePieceTime : nil)
         }
     }
 

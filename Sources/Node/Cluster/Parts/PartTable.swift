@@ -66,9 +66,6 @@ package final class PartTable: Sendable {
         }
     }
 
-    /// Nil if nothing is shared under this ID.
-    package func part(_ number: Int, of id: WireID) -> PeerPart? { entries.withLock { $0[id]?.parts }?.part(number) }
-
     private func insert(_ provider: any PartProvider, _ entries: inout [WireID: Entry]) {
         let parts: PartSet = provider.parts
         entries[parts.id]?.providers.removeAll { $0.owner === provider.owner }
@@ -161,11 +158,13 @@ package final class PartTable: Sendable {
         // As with chunks, only nodes below may ask, so that nodes never wait for each other in a circle.
         let mayFetch: Bool =
             request.fetch && ContentIndex.mayAsk(peer, view.own, parts.id, segment: part.tree ?? UInt64(number))
-        let wait: Duration = mayFetch || parts.kind != .imageBlobs ? min(request.wait, PeerProtocol.maxWait) : .zero
+        let wait: Duration = min(request.wait, PeerProtocol.maxWait)
+        // A stored copy that is still being verified is worth another request.
+        let isStored: Bool = provider.residency.state.isStoredCopy
         let answer: PartAnswer = await provider.read(number, mayFetch: mayFetch, wait: wait)
         switch answer {
         case .absent: return nil
-        case .coming where !mayFetch && wait == .zero && parts.kind != .filePieces: return nil
+        case .coming where !mayFetch && wait == .zero && parts.kind != .filePieces && !isStored: return nil
         case .here, .coming: return answer.response(size: part.size)
         }
     }

@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Downloads
 import Fetching
 import Glibc
 import LinuxSystem
@@ -35,8 +36,7 @@ package final class SpaceManager {
     private let dependencies: ImageDependencies
     private let evictor: Evictor
     private let hydrator: Hydrator
-    /// Nil without peers.
-    private let exchange: LayerExchange?
+    private let spools: SpoolTable
     private let shrinkMirror: Shrink
     private let directory: String
     nonisolated let downloads: SpaceBudget
@@ -60,13 +60,13 @@ package final class SpaceManager {
     private var lastPull: ContinuousClock.Instant = .now
 
     nonisolated init(
-        _ dependencies: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ exchange: LayerExchange?,
-        _ settings: AgentSettings, _ budget: SpaceBudget, _ shrinkMirror: @escaping Shrink
+        _ dependencies: ImageDependencies, _ evictor: Evictor, _ hydrator: Hydrator, _ spools: SpoolTable,
+        _ settings: AgentSettings, _ shrinkMirror: @escaping Shrink
     ) {
-        (self.dependencies, self.evictor, self.hydrator, self.exchange) = (dependencies, evictor, hydrator, exchange)
+        (self.dependencies, self.evictor, self.hydrator, self.spools) = (dependencies, evictor, hydrator, spools)
         self.shrinkMirror = shrinkMirror
-        downloads = budget
-        budget.setMinFree(percent: settings.quota.minFreePercent)
+        downloads = spools.budget
+        downloads.setMinFree(percent: settings.quota.minFreePercent)
         directory = settings.stateDirectory
         duplicates = DuplicateChunks(dependencies, directory: directory + "/agent")
         quota = settings.quota
@@ -100,6 +100,8 @@ package final class SpaceManager {
         isWriteRefused = false
         guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceLow(nil) }
         if outlook.isScarce, dependencies.registry.dropTemporaryCopies(onlyOptional: true) { return }
+        // Copies for peers are optional, however recently they were used.
+        if outlook.isScarce, await shrinkMirror(outlook.marks.minimum - outlook.expected, .zero) > 0 { return }
         // An alarm is raised only right after an attempt.
         guard !isEvicting, !isPaused(outlook) || outlook.isLow && !isSpaceLow else { return }
         isEvicting = true
@@ -166,7 +168,7 @@ package final class SpaceManager {
         if try await lacking() == 0 { return true }
         guard await beginEvicting() else { return false }
         defer { isEvicting = false }
-        exchange?.dropUnused(for: Self.leastAge)
+        spools.dropUnused(for: Self.leastAge)
         var short: UInt64 = try await lacking()
         if short == 0 { return true }
         short -= min(short, await shrinkMirror(short, Self.leastAge))
@@ -190,7 +192,7 @@ package final class SpaceManager {
             sizes[layer.diffID] = factor * min(layer.descriptor.size, SpaceLedger.maxSize)
         }
         let download: UInt64 = downloads.begin(sizes, isPreheat: isPreheat)
-        // `LayerExchange` reserves the pieces afterwards, if they fit.
+        // Their spools reserve the pieces afterwards, if they fit.
         let pieces: UInt64 = layers.reduce(0) { $0 + min($1.descriptor.size, SpaceLedger.maxSize) }
         await prepare(for: isShared ? pieces : 0, isPreheat: isPreheat)
         return download
@@ -246,7 +248,7 @@ package final class SpaceManager {
     /// Evicts what is cheapest to lose first: what pulls have left, the mirror's blobs, and then images.
     private func evict(_ first: Outlook, adding bytes: UInt64 = 0) async throws {
         pause = (.now + Self.pauseAfterNothing, first.isScarce)
-        exchange?.dropUnused(for: first.isScarce ? .zero : Self.leastAge)
+        spools.dropUnused(for: first.isScarce ? .zero : Self.leastAge)
         if first.isScarce { _ = dependencies.registry.dropTemporaryCopies(onlyOptional: true) }
         if first.isLow || lastPull + Self.leastAge < .now { _ = await evictor.removeSpareLayers() }
         // Once begun, eviction goes on to the upper mark.
@@ -275,7 +277,7 @@ package final class SpaceManager {
 
     /// Removes pieces and layers that pulls have left. Returns whether there were any.
     private func dropLeftovers() async -> Bool {
-        let hadPieces = exchange?.dropUnused() == true
+        let hadPieces = spools.dropUnused()
         return await evictor.removeSpareLayers() > 0 || hadPieces
     }
 
@@ -310,7 +312,7 @@ package final class SpaceManager {
     /// - Parameter others: the bytes that other preheated images have yet to write.
     package func makeRoom(forOptional bytes: UInt64, besides others: UInt64 = 0) async throws {
         guard try await shortfall(for: bytes, besides: others) != nil else { return }
-        exchange?.dropUnused()
+        spools.dropUnused()
         guard let short = try await shortfall(for: bytes, besides: others) else { return }
         try await evictImages(ifThatFrees: short.bytes)
         guard let left = try await shortfall(for: bytes, besides: others) else { return }

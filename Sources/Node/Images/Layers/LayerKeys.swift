@@ -38,7 +38,7 @@ struct KeysDocument: Codable, Sendable {
 struct LayerKeys: Sendable {
     typealias Keys = [LayerPair: LayerKey]
 
-    /// Limit of a pull's wait for samples. Layers without a key are shared by their image.
+    /// Limit of a pull's wait for samples. Layers without one get a key from their manifest.
     private static let timeout: Duration = .seconds(3)
     private static let samplesAtOnce: Int = 8
 

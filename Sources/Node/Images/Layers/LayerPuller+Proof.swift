@@ -2,6 +2,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import Integrity
@@ -31,7 +32,7 @@ extension LayerPuller {
     /// the layer's flight, so pulls of other blobs do not wait for it. After a failure, `LayerAccess` decides.
     func continueAsProof(_ layer: OCIImage.Layer, from source: PieceSource, _ routes: DownloadContext) async throws {
         guard !layers.isObtained(layer.pair), let spool = routes.pieces[layer.descriptor.digest],
-            spool.tables[layer.descriptor.digest]?.held.isEmpty == false, let limit = try await routes.proofLimit(layer)
+            !spool.table.held.isEmpty, let limit = try await routes.proofLimit(layer)
         else { return }
         do { try await prove(layer, from: source, spool: spool, limit: limit) } catch {
             try Task.checkCancellation()
@@ -87,7 +88,7 @@ extension LayerPuller {
         async throws
     {
         if layers.isObtained(layer.pair) { return }
-        let table: PieceTable = spool?.tables[layer.descriptor.digest] ?? PieceTable(layer.descriptor)
+        let table: PieceTable = spool?.table ?? PieceTable(layer.descriptor)
         var download = PieceDownload(table: table, store: spool, source: source)
         download.source.timeout = .zero
         defer { table.freeBuffers() }

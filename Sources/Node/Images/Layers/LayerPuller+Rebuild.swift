@@ -3,6 +3,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import Fetching
 import LazyIndex
 import LinuxSystem

@@ -3,6 +3,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import Glibc
@@ -62,7 +63,7 @@ package struct LayerPuller: Sendable {
     let layers: KnownLayers
     let metrics: AgentMetrics
     let logger: Logger?
-    let engine: DownloadEngine
+    package let engine: DownloadEngine
     let stalls: StalledDownloads
     private let extraRanges: SharedAllowance = SharedAllowance(Self.maxExtraRanges)
 
@@ -146,7 +147,7 @@ package struct LayerPuller: Sendable {
         guard let source: PieceSource = origins.first else { throw CancellationError() }
         let (flight, isNew) = engine.flights.begin(layer.diffID) {
             // The call that began this may be cancelled before it ends.
-            shared?.begin([layer.descriptor.digest])
+            shared?.begin()
             defer { shared?.end() }
             try await engine.writing(source.download(layer.diffID, blob: layer.descriptor.digest, isFile: false)) {
                 try await fetch(layer, of: origins, routes, progress)
@@ -209,7 +210,7 @@ package struct LayerPuller: Sendable {
                 if plan.step(after: .noUsableCopy) == .exhausted { throw first ?? CancellationError() }
             case .download(let number):
                 let table: PieceTable =
-                    shared?.tables[layer.descriptor.digest] ?? tables[number] ?? PieceTable(layer.descriptor)
+                    shared?.table ?? tables[number] ?? PieceTable(layer.descriptor)
                 tables[number] = table
                 var download = PieceDownload(table: table, store: shared, source: origins[number])
                 download.source.timeout = number == origins.count - 1 ? Self.timeout : .zero

@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import Glibc
 import LinuxSystem
 import OCISpec
@@ -79,14 +80,13 @@ final class FilePieces: PartProvider, PieceStore {
 
     // MARK: - PieceStore
 
-    let isLost: Bool = false
     let waitsForPeers: Bool = true
     func noteLatePiece() {}
-    func part(_ number: Int, of blob: Digest) -> PeerPart? { parts.part(number) }
+    func part(_ number: Int) -> PeerPart { parts.part(number) }
     /// `PartTable` reads `residency`.
-    func note(_ number: Int, of blob: Digest, isHere: Bool) {}
+    func note(_ number: Int, isHere: Bool) {}
 
-    func keep(_ number: Int, of blob: Digest, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
+    func keep(_ number: Int, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {
         guard !isRequested, state.withLock({ $0.isActive }) else { return nil }
         do { return try await source.work.run { try self.spill(number, from: buffer) } } catch {
             state.withLock { $0.isScratchFull = true }

@@ -3,6 +3,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import Fetching
 import Integrity
 import LinuxSystem

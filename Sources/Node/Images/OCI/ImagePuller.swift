@@ -4,6 +4,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import Logging
@@ -21,8 +22,7 @@ struct ImagePuller {
     let puller: LayerPuller
     let space: SpaceManager
     let peers: ImagePeers
-    /// Nil without peers.
-    let exchange: LayerExchange?
+    let spools: SpoolTable
     /// Nil unless the cluster's indexer receives layers from nodes.
     let offers: IndexOffers?
     let table: ImageTable
@@ -57,18 +57,19 @@ struct ImagePuller {
         let total = missing.reduce(0) { $0 + $1.descriptor.size }
         let done: Atomic<UInt64> = Atomic(0)
         progress(0, total)
+        let unshared: UnsharedReason? = await reasonNotToShare(missing, of: manifest)
+        let keepsPieces: Bool = unshared != .policy && spools.keepsPieces(of: missing.map(\.descriptor))
         let download: UInt64 = await space.beginDownload(
-            of: missing, isShared: exchange != nil, isPreheat: manifest.request.isPreheat)
+            of: missing, isShared: keepsPieces, isPreheat: manifest.request.isPreheat)
         defer { space.downloads.end(download) }
         let origins: [PieceSource] = manifest.origins.map {
             puller.source($0.reference, for: manifest, peers: dependencies.cluster)
         }
-        let (pulls, pieces, unshared) = await share(manifest, missing)
-        defer { for pull in pulls { pull.end() } }
+        let pieces: [Digest: LayerSpool] = unshared == .policy ? [:] : await join(missing, of: manifest)
+        defer { for spool in pieces.values { spool.end() } }
         let arriving = ArrivingLayers(pieces)
         defer { arriving.endPull() }
-        // Only an image that may be shared has spools.
-        if !pieces.isEmpty, !manifest.isModel { offers?.begin(manifest, during: arriving) }
+        if keepsPieces, !manifest.isModel { offers?.begin(manifest, during: arriving) }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
         routes.lookForIndex = { [indexes] in await indexes.replaceDownload(of: $0, in: manifest) }
@@ -84,7 +85,8 @@ struct ImagePuller {
         }
         routes.onWritten = { layer, origin, plan in
             let isRebuilt: Bool = plan.isRebuilding
-            let reason: UnsharedReason? = unshared ?? (pieces[layer.descriptor.digest] == nil ? .noSpace : nil)
+            let reason: UnsharedReason? =
+                unshared ?? (pieces[layer.descriptor.digest]?.isLost == false ? nil : .noSpace)
             report(layer, of: manifest, plan, unshared: isRebuilt ? nil : reason)
             // A copy was found under the key of the requested repository.
             await peers.copies?.keys.noteObtained(
@@ -166,32 +168,24 @@ struct ImagePuller {
         dependencies.reports.note(pull, of: manifest.digest)
     }
 
-    /// Finds peers that pull the same layers. Returns the pulls to end, the one for each layer that has any, and why
-    /// peers are not asked.
-    private func share(
-        _ manifest: ResolvedManifest, _ missing: [OCIImage.Layer]
-    ) async -> (pulls: [LayerSpool], pieces: [Digest: LayerSpool], UnsharedReason?) {
-        guard let exchange, let cluster = dependencies.cluster else { return ([], [:], .noPeers) }
-        guard let sharing = await peers.sharing(of: manifest) else { return ([], [:], .policy) }
-        // Older members find pieces only by image, and all nodes must divide the same ones.
-        let keys: LayerKeys.Keys = cluster.hasOlderMembers ? [:] : manifest.layerKeys
-        var units: [LayerExchange.Unit] = missing.compactMap { layer in
-            keys[layer.pair].map {
-                .init(
-                    name: $0.name, key: $0.key, layers: [layer.descriptor], missing: [layer.descriptor.digest],
-                    isOfLayer: true)
-            }
-        }
-        let rest: [Digest] = missing.filter { keys[$0.pair] == nil }.map(\.descriptor.digest)
-        if !rest.isEmpty {
-            let all: [Descriptor] = manifest.allLayers.filter { !$0.isFile }.map(\.descriptor)
-            units.append(.init(name: manifest.digest, key: sharing.key, layers: all, missing: rest))
-        }
-        let origin: Reference = rest.isEmpty ? manifest.request.reference : manifest.reference
-        let (pulls, reason) = await exchange.join(units, from: puller.source(origin, for: nil, peers: cluster))
-        var pieces: [Digest: LayerSpool] = [:]
-        for (unit, pull) in zip(units, pulls) { for layer in unit.missing { pieces[layer] = pull } }
+    /// Why peers are not asked for these layers, or only those with the same image; nil if all are.
+    private func reasonNotToShare(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest) async -> UnsharedReason? {
+        guard dependencies.cluster != nil else { return .noPeers }
+        guard await peers.sharing(of: manifest) != nil else { return .policy }
+        let reason: UnsharedReason? = spools.reasonNotToShare(layers.map(\.descriptor))
         let isKeyed: Bool = !manifest.isModel && peers.copies?.keys.applies(to: manifest) == false
-        return (pulls.compactMap(\.self), pieces, isKeyed && reason != .noPeers ? .keyed : reason)
+        return isKeyed && reason != .noPeers ? .keyed : reason
+    }
+
+    /// Begins to use the layers' spools, and finds the peers that pull the same layers.
+    private func join(_ layers: [OCIImage.Layer], of manifest: ResolvedManifest) async -> [Digest: LayerSpool] {
+        // Sampled keys are those of the requested repository.
+        let areSampled: Bool = layers.allSatisfy { manifest.layerKeys[$0.pair] != nil }
+        let origin: Reference = areSampled ? manifest.request.reference : manifest.reference
+        let named: [(blob: Descriptor, key: LayerKey)] = layers.map { layer in
+            let key = LayerKey(host: origin.registry, layer.descriptor.digest, manifest: manifest.bytes)
+            return (layer.descriptor, manifest.layerKeys[layer.pair] ?? key)
+        }
+        return await spools.join(named, from: puller.source(origin, for: nil, peers: dependencies.cluster))
     }
 }

@@ -3,6 +3,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import Glibc
@@ -56,7 +57,7 @@ package final class IndexOffers: Sendable {
     private static let minEarlySize: UInt64 = 32 << 20
 
     private let indexer: IndexerClient
-    private let exchange: LayerExchange
+    private let spools: SpoolTable
     private let puller: LayerPuller
     private let node: ImageDependencies
     /// By manifest digest.
@@ -68,8 +69,8 @@ package final class IndexOffers: Sendable {
     private let layerSemaphore = KeyedSemaphore(each: 4, all: 4)
     private let isStopped: Mutex<Bool> = Mutex(false)
 
-    package init(indexer: IndexerClient, exchange: LayerExchange, puller: LayerPuller, node: ImageDependencies) {
-        (self.indexer, self.exchange, self.puller, self.node) = (indexer, exchange, puller, node)
+    package init(indexer: IndexerClient, spools: SpoolTable, puller: LayerPuller, node: ImageDependencies) {
+        (self.indexer, self.spools, self.puller, self.node) = (indexer, spools, puller, node)
     }
 
     /// Begins to offer an image whose layers chunkgate has, unless that is under way.
@@ -149,8 +150,7 @@ package final class IndexOffers: Sendable {
         try? await earlyOffers.running[manifest.digest]?.wait()
         let reference: Reference = manifest.reference.byDigest(manifest.digest)
         let source: PieceSource = puller.source(reference, for: manifest, peers: nil)
-        // Older members find an index only by its image.
-        let mayDownload: Bool = manifest.layerKeys.isEmpty || node.cluster?.hasOlderMembers == true
+        let mayDownload: Bool = manifest.layerKeys.isEmpty
         for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
             // The layers that containerd has unpacked are left to a node that pulls them.
             var progress: [Progress] = layers.filter { manifest.request.scope?.contains($0.diffID) != false }
@@ -247,14 +247,15 @@ package final class IndexOffers: Sendable {
     private func offer(
         _ progress: inout [Progress], of image: Digest, _ source: PieceSource, isOfLayer: Bool, isLate: Bool
     ) async throws -> Outcome {
-        let pieces: [LayerSpool?] = progress.map { exchange.keep($0.layer.descriptor.digest, from: source.origin) }
+        let pieces: [LayerSpool?] = progress.map { spools.keep($0.layer.descriptor.digest, from: source.origin) }
         let hasSource: [Bool] = zip(progress, pieces).map { if case .nothing = $0.fallback { $1 != nil } else { true } }
         let downloads: [IndexerDownload] = zip(progress, pieces).map {
             IndexerDownload(blob: $0.layer.descriptor, spool: $1, source: source)
         }
         let offered: [IndexProtocol.OfferedLayer] = progress.enumerated().map { number, entry in
             let hasBytes: Bool = pieces[number] != nil || isLate && hasSource[number]
-            let canStart: Bool = if case .registry = entry.fallback { downloads[number].canStart } else { true }
+            let canStart: Bool =
+                if case .archive = entry.fallback, pieces[number] == nil { true } else { downloads[number].canStart }
             return IndexProtocol.OfferedLayer(
                 entry.layer, proof: entry.proof, canUpload: hasBytes && canStart && !entry.isAbandoned)
         }

@@ -4,6 +4,7 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Downloads
 import FetchScheduling
 import Fetching
 import LazyIndex

@@ -73,6 +73,12 @@ package final class SpaceBudget: Sendable {
     /// What downloads and copies have yet to write.
     package func unwritten(on space: FileSystemSpace) -> UInt64 { withLedger { $0.unwritten(total: space.total) } }
 
+    /// The bytes to free so that all that is promised leaves `quota.minFree`. It measures the disk.
+    package func shortfall() throws(SystemError) -> UInt64 {
+        let space = try FileSystemSpace(at: directory)
+        return withLedger { $0.shortfall(for: SpaceLedger.Claim(copy: 1), free: space.free, total: space.total) }
+    }
+
     private func withLedger<Value: Sendable>(_ body: (inout SpaceLedger) -> Value) -> Value {
         ledger.withLock { ledger in
             ledger.advance(to: started.duration(to: .now))

@@ -1,0 +1,49 @@
+import ChunkCore
+import Downloads
+import LinuxSystem
+import OCISpec
+import RegistryClient
+import Synchronization
+
+/// Counts what a served layer makes the client write, and gives up the node's optional copies for it:
+/// docs/internals/formats/mirror.md, "Disk space". Thread-safe.
+final class ClientSpace: Sendable {
+    /// The client stores the blob, and then its files. Most layers unpack to two or three times their size.
+    private static let writesPerByte: UInt64 = 4
+    /// How long the files are expected after the last piece. The disk's own figures show them by then.
+    private static let unpackTime: Duration = .seconds(30)
+
+    private let spools: SpoolTable
+    private let cache: BlobCache
+    private let claims = Mutex<[Digest: (id: UInt64, lastPiece: ContinuousClock.Instant)]>([:])
+
+    init(spools: SpoolTable, cache: BlobCache) {
+        self.spools = spools
+        self.cache = cache
+    }
+
+    /// Notes that the client is about to get a layer from this offset, and makes room for that. It blocks.
+    func noteServing(_ blob: Descriptor, from offset: UInt64) {
+        guard blob.size > BlobCache.smallSize else { return }
+        let (budget, total) = (spools.budget, Self.writesPerByte * min(blob.size, SpaceLedger.maxSize))
+        claims.withLock { claims in
+            let id: UInt64 = claims[blob.digest]?.id ?? budget.begin([blob.digest: total])
+            claims[blob.digest] = (id, .now)
+            budget.note(id, done: offset, of: total)
+        }
+        func shortfall() -> UInt64 { tolerating("cannot measure the disk") { try budget.shortfall() } ?? 0 }
+        guard shortfall() > 0 else { return }
+        spools.dropUnused()
+        cache.shrink(by: shortfall(), unusedFor: .zero, sparing: blob.digest)
+    }
+
+    /// Runs every few seconds.
+    func expire() {
+        claims.withLock { claims in
+            for (digest, claim) in claims where .now - claim.lastPiece > Self.unpackTime {
+                spools.budget.end(claim.id)
+                claims[digest] = nil
+            }
+        }
+    }
+}
