@@ -190,11 +190,12 @@ FLEET = [
     Row("First start of a new build on an empty node", "fleet-start", "first start"),
     Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES),
 ]
+MIRROR_TORCH = Row("PyTorch from a peer, cloud disk", "mirror-torch", "second")
 MIRROR_ONLY = [
     traffic("per layer that no running node had", "fleet-mirror"),
     failures("fleet-mirror"),
     Row("Registry traffic when eight nodes pull a layer that takes two minutes", "mirror-slow-layer", "eight", "copies", COPIES),
-    Row("PyTorch from a peer, cloud disk", "mirror-torch", "second"),
+    MIRROR_TORCH,
     Row("Registry traffic for that pull", "mirror-torch", "second", "copies", COPIES),
     Row("Memory of the agent, idle", "mirror-torch", "memory", "idle_bytes", MIB),
     Row("Its peak, on the node that needed more", "mirror-torch", "memory", "peak_bytes", MIB),
@@ -214,10 +215,10 @@ LARGE_LAYERS = [
     Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB),
 ]
 PEER_FAULTS = [
-    Row("A later mount beside a holder that drops large packets", "peer-faults", "large-packets"),
+    Row("A later mount beside a peer that has the image but drops large packets", "peer-faults", "large-packets"),
     Row("Bytes from the registry in the minute after a firewall forgets all connections", "peer-faults", "firewall", "percent", PERCENT),
     Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT),
-    *(Row(f"Read of 64 MiB whose only holder has 8 Mbit/s, {kind} image", "peer-faults", f"slow-{kind}")
+    *(Row(f"Read of 64 MiB that only a peer at 8 Mbit/s has, {kind} image", "peer-faults", f"slow-{kind}")
       for kind in ("native", "indexed")),
     *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "peer-faults", f"zones-{kind}", "copies", COPIES)
       for kind in ("native", "indexed")),

@@ -80,8 +80,8 @@ class Publish(unittest.TestCase):
         save("fleet-retained", builds=40, copies=1.01, unretained_copies=2)
         save("fleet-nights", builds=100, copies=3)
         text, _ = self.publish()
-        self.assertIn("40 builds, no workers at night | 1.01 copies | 20.00 copies |", text)
-        self.assertIn("| Without retention, at best (computed) | 2.00 copies |", text)
+        self.assertIn("40 builds, with retention, when the workers scale to zero every night | 1.01 copies | 20.00 copies |", text)
+        self.assertIn("| The same without retention, at best (computed) | 2.00 copies |", text)
         save("fleet-nights", builds=40, copies=2.1)
         self.assertIn("| The same without retention | 2.10 copies | 20.00 copies |", self.publish()[0])
 
