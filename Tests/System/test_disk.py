@@ -1,6 +1,7 @@
 """Optional data leaves `quota.minFree`, and a download that can resume keeps its finished files."""
 
 import http.client
+import json
 import os
 import random
 import tempfile
@@ -10,6 +11,8 @@ from pathlib import Path
 
 import pytest
 import rig
+from rig.container_host import pki
+from rig.fleet import identity
 from rig.memory_registry import Handler, Layer, MemoryRegistry
 from rig.stand_ins.hub import Hub
 
@@ -86,6 +89,18 @@ def test_temporary_copy():
             leave_room(node, 26 * MIB)
             assert Path(node.mount(image.reference), "data").read_bytes() == content
             assert room(node) >= 0
+
+
+def test_no_room_is_made_for_pieces_that_are_not_kept():
+    """The new layer's files are expected to fit, but not with its compressed pieces."""
+    cluster = identity("alone") | {"caFile": f"{pki()}/ca.crt", "trustDomain": "test.local", "listen": f"127.0.0.1:{rig.free_port()}"}
+    with MemoryRegistry() as registry:
+        old, new = (registry.push(f"app:{size}", [Layer.of_files({"data": os.urandom(size * MIB)})]) for size in (5, 10))
+        with small_node(f"cluster: {json.dumps(cluster | {'unshared': '*'})}", registry=registry.host) as node:
+            node.control("prefetch", old.reference)
+            leave_room(node, 36 * MIB)
+            node.control("prefetch", new.reference)
+            assert stored_layers(node) == 2
 
 
 def test_finished_files_are_kept(hub):

@@ -76,10 +76,11 @@ def test_no_disk_pressure(fleet, registry, discards_layers):
 
 @pytest.mark.long
 def test_image_that_just_fits(fleet, registry):
-    """containerd writes a blob of 30 MiB and 180 MiB of files. A copy of the blob would not fit beside them."""
+    """containerd writes a blob of 30 MiB and 260 MiB of files, also into the blocks reserved for root. A copy would not fit."""
     node = fleet.add(mirror_only=True)
-    leave_free(fleet, 1, 210)
-    node.containerd.pull(registry.push("app:1", [layer(30, zeros=150)]))
+    space = os.statvfs(fleet.directory)
+    leave_free(fleet, 2, 290 - (space.f_bfree - space.f_bavail) * space.f_frsize // MEBIBYTE)
+    node.containerd.pull(registry.push("app:1", [layer(30, zeros=230)]))
     assert node.metric('chunkd_mirror_bytes_total{source="registry"}') >= 30 * MEBIBYTE
 
 

@@ -140,6 +140,22 @@ def test_lazy_nodes_are_peers(fleet, registry):
 
 
 @pytest.mark.long
+def test_last_release_is_a_peer(fleet, registry, previous):
+    old, new = fleet.add(previous, mirror_only=True), fleet.add(mirror_only=True)
+    for repository, giver, taker in (("to-new", old, new), ("private/to-old", new, old)):
+        first, second = builds(registry, repository)
+        giver.containerd.pull(first)
+        assert copies(registry, second, taker) < 0.05, repository
+    assert copies(registry, registry.push("together:1", [layer(24)]), old, new) < 1.2
+    # Without a sample, the last release requests the pieces of the whole image.
+    image = registry.push("no-ranges:1", [layer(10)])
+    new.containerd.pull(image)
+    before = old.metric('chunkd_mirror_bytes_total{source="peer"}')
+    old.containerd.pull(image)
+    assert old.metric('chunkd_mirror_bytes_total{source="peer"}') - before >= len(image.layers[0].blob)
+
+
+@pytest.mark.long
 def test_agent_out_of_disk(fleet, registry):
     node, _ = mirrors(fleet, 2)
     with node.agent_stopped():

@@ -21,13 +21,15 @@ def check_both_directions(scene, old, new):
             scene.check_not_downloaded(*image.layers)
 
 
-def check_at_once(scene):
+def check_at_once(scene, previous):
+    # Release 0.2.0 divides a download only with its own kind.
+    groups = 2 if " 0.2." in rig.run(f"{previous}/chunkd", "--version") else 1
     for repository in ("app", "private/app"):
         layer = scene.layer(48 * MEBIBYTE)
         image = scene.image(repository, layer)
         with concurrent.futures.ThreadPoolExecutor(len(scene.nodes)) as pool:
             list(pool.map(lambda node, image=image: scene.run(node, image), scene.nodes))
-        assert (copies := scene.registry.sent[layer.digest] / len(layer.blob)) < 1.5, f"{copies:.2f} copies"
+        assert (copies := scene.registry.sent[layer.digest] / len(layer.blob)) < groups + 0.5, f"{copies:.2f} copies"
 
 
 def check_upgraded_holder(scene, old, new):
@@ -52,5 +54,5 @@ def test_mixed_cluster(shared, disk, registries, previous, indexer):
         scene, old, new = Scene(fleet), fleet.add(previous), fleet.add()
         fleet.add()
         check_both_directions(scene, old, new)
-        check_at_once(scene)
+        check_at_once(scene, previous)
         check_upgraded_holder(scene, old, new)
