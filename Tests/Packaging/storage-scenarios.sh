@@ -220,9 +220,7 @@ mount_root() {
     ctr snapshots --snapshotter "$1" prepare --target "/run/root-$1" root "$(tops "$1")" | on sh
 }
 link_counts() { on find "/run/root-$1" ! -type d -printf '%P %n\n' | sort; }
-has_link_counts() { [ "$(link_counts "$1")" = "$2" ]; }
 remove_root() { on sh -ec "umount /run/root-$1; rmdir /run/root-$1" && ctr snapshots --snapshotter "$1" rm root; }
-has_former_trees() { [ "$(find "$work/disk/containerd" -name fs.old | wc -l)" = "$1" ]; }
 # leave_free PERCENT: of containerd's disk.
 leave_free() {
     local disk=$work/disk/containerd
@@ -293,9 +291,8 @@ awaits_copies() {
     removes
 }
 
-# Pods of the class cannot use overlayfs, so without room, discarded layers get hard links. Once there is room, link counts
-# return to what they were, and no running container loses a file.
-separates() {
+# Pods of the class cannot use overlayfs, so without room, discarded layers get hard links.
+gets_hard_links() {
     local before
     power_off
     truncate -s 1G "$work/ext4"
@@ -316,15 +313,7 @@ separates() {
     await has_settled
     mount_root chunkd
     rm "$work/disk/containerd/ballast"
-    start_pod SUPERVISE_SECONDS=1 chunkgate-host supervise
-    await has_former_trees 5
-    [ "$(link_counts chunkd | cut -d' ' -f1)" = "$(cut -d' ' -f1 <<<"$before")" ] || fail "a running container has lost files"
-    remove_root chunkd
-    await has_former_trees 0
-    end_pod
-    has_link_counts overlayfs "$before" || fail "link counts stay doubled in a running container"
-    mount_root chunkd
-    has_link_counts chunkd "$before" || fail "link counts stay doubled in a new container"
+    [ "$(link_counts chunkd | cut -d' ' -f1)" = "$(cut -d' ' -f1 <<<"$before")" ] || fail "the adopted image lacks files"
     works 1 ext4
     remove_root chunkd
     remove_root overlayfs

@@ -185,8 +185,6 @@ int clinux_set_thread_name(const char *name);
 // fsetxattr(2) and syncfs(2), which Swift's Glibc module lacks.
 int clinux_set_file_attribute(int fd, const char *name, const void *value, size_t size);
 int clinux_sync_file_system(int fd);
-// Exchanges two names atomically: renameat2(2) with RENAME_EXCHANGE (Linux 3.15).
-int clinux_exchange(const char *first, const char *second);
 // Gives the calling thread a working directory and a umask of its own.
 int clinux_unshare_directories(void);
 // Gives the calling thread a table of descriptors of its own, without these. Those at its end are not even copied.

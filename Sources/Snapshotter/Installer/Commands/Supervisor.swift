@@ -26,7 +26,6 @@ struct Supervisor {
         if machine.desired.isLeaving { return try await leave() }
         try serveNode()
         var listing: Task<Void, any Error>?
-        var separating: Task<Void, any Error>?
         while true {
             let authority = FileStamp(path: HostMachine.indexerAuthority)
             // The issuer publishes its CA certificate shortly after the first install.
@@ -45,14 +44,6 @@ struct Supervisor {
             if let nodeAddress, listing == nil, outcome != nil {
                 let client = ContainerdClient(socket: socket, timeout: .seconds(10))
                 listing = Task { try await PodAddresses(client: client, nodeAddress: nodeAddress).keepListed() }
-            }
-            if separating == nil, outcome != nil, machine.desired.usesSnapshotter, machine.runtime.hasSnapshotter {
-                separating = Task {
-                    [client = machine.client, files = machine.files, desired = machine.desired, seconds] in
-                    var separation = LayerSeparation(
-                        client: client, files: files, minFreePercent: desired.minFreePercent)
-                    try await separation.run(every: .seconds(seconds))
-                }
             }
             let (containerd, end) = (
                 FileStamp(path: socket), Monotonic.now.adding(milliseconds: (outcome == nil ? 5 : seconds) * 1000)
@@ -126,7 +117,6 @@ struct Supervisor {
             if machine.desired.leaseSeconds != 0 { try keepLease() }
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
             report.write(.leaving, "chunkd is being uninstalled")
-            LayerDirectory.removeDrafts(inContainerdRoot: machine.runtime.root, on: machine.files)
             while true {
                 do {
                     try completeImages()

@@ -33,7 +33,7 @@ enum LayerCopy {
                 return try Directory.open(files.local(target)).syncFileSystem()
             } catch {
                 guard methods.contains(.link) else { throw error }
-                InstallLog().say("\(source) gets hard links, which double link counts until a later copy: \(error)")
+                InstallLog().say("\(source) gets hard links, which double link counts: \(error)")
                 try files.empty(target)
             }
         }
