@@ -102,6 +102,23 @@ struct AttestationTests {
         if case .reply(let errno, _, _) = answer { Int32(errno) } else { nil }
     }
 
+    @Test func otherRequestsAreAnsweredWhileOfferedHeadersAreChecked() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        let client = try gate.connect()
+        let layer = try Layer("a", "b")
+        let fault = try SystemCallFault(.stall, of: ["pwrite64"], inThreads: "layers", of: try gate.child())
+        let outcome = Monitor<UInt32?>(nil)
+        try Thread.start("offer") { [self] in
+            let errno: UInt32? = try? offer(layer.archive, headers: layer.headers, device: layer.device, to: client)
+            outcome.update { $0 = errno }
+        }.detach()
+        try #require(Wait.until(.seconds(20)) { fault.isReached })
+        #expect(try client.ask(.list) == .end)
+        fault.end()
+        #expect(outcome.wait(until: .now.adding(milliseconds: 20_000)) { $0 } == 0)
+    }
+
     @Test func anInvalidLayerIsNeverMountedAgainAndItsIndexerStaysDistrusted() throws {
         var gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
         defer { gate.killAndUnmount() }

@@ -174,7 +174,8 @@ import Testing
         let missing: Digest = try write(to: store).key.index
         let parts = OCIImageRecord(
             snapshot: layer, chain: layer, bootstrap: SHA256.hash(archive), layer: try store.layers.layer(layer))
-        let image = try store.images.addOCIImage(parts, manifest: [], bootstrap: archive)
+        let image = try store.images.addOCIImage(
+            parts, manifest: [], bootstrap: StagedBootstrap(archive, in: store.directory))
         #expect(store.images.loadable(among: [missing, image.digest]).map(\.digest) == [image.digest])
     }
 

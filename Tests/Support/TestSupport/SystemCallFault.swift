@@ -11,11 +11,14 @@ package final class SystemCallFault: Sendable {
         case error(String)
         /// The call is not made: the whole process dies before it.
         case kill
+        /// The call waits until `end`.
+        case stall
 
         fileprivate var words: String {
             switch self {
             case .error(let name): "error=\(name)"
             case .kill: "signal=SIGKILL"
+            case .stall: "delay_enter=600000000"
             }
         }
     }
@@ -46,6 +49,9 @@ package final class SystemCallFault: Sendable {
 
     /// Whether the call has failed.
     package var hasFailed: Bool { tracer.log.contains("(INJECTED)") }
+
+    /// Whether a thread has reached one of the calls.
+    package var isReached: Bool { tracer.log.contains("(") }
 
     /// Stops affecting calls.
     package func end() { tracer.stop() }

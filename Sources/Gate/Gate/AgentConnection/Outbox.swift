@@ -97,6 +97,9 @@ final class Outbox: Sendable {
         }
     }
 
+    /// Whether another chunkd has connected since a request came.
+    func hasSuccessor(_ caller: Caller) -> Bool { state.withLock { $0.connection != caller.connection } }
+
     /// Queues an event that no request asked for.
     func send(_ event: GateProtocol.Event) { push(event, nil, nil) }
 

@@ -184,10 +184,8 @@ struct AgentServer: Sendable {
         case .openImage, .openNamed, .openOCIImage, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile, .openPull, .keepImages:
             let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
-                if let refusal = gate.containerImages.refusal(of: request) {
-                    gate.outbox.send(refusal, number: number)
-                } else {
-                    gate.images.carryOut(request, number, files, maxBlobs: maxBlobs)
+                gate.images.carryOut(request, number, files, maxBlobs: maxBlobs) {
+                    gate.containerImages.refusal(of: request)
                 }
             }
             if !isQueued { refuseForNow(number) }

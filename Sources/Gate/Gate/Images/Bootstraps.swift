@@ -4,21 +4,35 @@ import ImageFormat
 import Integrity
 
 /// Writes the EROFS metadata of OCI images from the headers of their layers, merged or one by one.
+/// The caller does not hold the turn.
 struct Bootstraps {
     let store: Store
+    /// Taken to open blobs, which must not overlap their removal.
+    let turn: ImageTurn
 
-    /// The merged tree. Mounts of one image are one volume to overlayfs.
-    func merged(_ layers: [OCIImageRecord.Layer], _ model: FileList?, of image: Digest) throws(StoreError) -> [UInt8] {
-        // overlayfs stores inode numbers of its lower volume in upper directories. Earlier releases numbered the
-        // inodes differently, so this must be another volume than theirs.
-        try write(layers, model, into: LayerTree(), volume: "chunkd volume 2", image)
+    func build(_ recipe: BootstrapRecipe) throws(StoreError) -> StagedBootstrap {
+        switch recipe.kind {
+        case .merged(let model, let isDeferred):
+            // Mounts of one image are one volume to overlayfs, which stores inode numbers of its lower volume in upper
+            // directories. Earlier releases numbered the inodes differently, so this must be another volume than theirs.
+            let bytes = try write(recipe.layers, model, into: LayerTree(), volume: "chunkd volume 2", recipe.image)
+            return try StagedBootstrap(bytes, isDeferred: isDeferred, in: store.directory)
+        case .single(let layer):
+            // An earlier request has added it while this one waited.
+            guard store.chain(of: LayerLinks.image(for: layer)) == nil else {
+                throw StoreError(.busy, "layer \(layer.chain) is already on this node", errno: EEXIST)
+            }
+            return try StagedBootstrap(try single(recipe.layers, for: layer), in: store.directory)
+        }
     }
 
     /// One layer with its whiteouts. overlayfs tells the layers of a container apart by their volumes.
-    func single(_ layer: OCIImageRecord.Layer, chain: Digest, above lower: LowerSnapshots) throws(StoreError) -> [UInt8]
-    {
+    private func single(
+        _ layers: [OCIImageRecord.Layer], for snapshot: GateProtocol.SnapshotLayer
+    ) throws(StoreError) -> [UInt8] {
+        let lower = LowerSnapshots(snapshot.below, in: store, turn: turn)
         do throws(StoreError) {
-            return try write([layer], nil, into: LayerTree(above: lower), volume: "chunkd layer 1", chain)
+            return try write(layers, nil, into: LayerTree(above: lower), volume: "chunkd layer 1", snapshot.chain)
         } catch { throw lower.failure ?? error }
     }
 
@@ -34,12 +48,9 @@ struct Bootstraps {
             tree.begin(device: numbers[layer.diffID] ?? 0)
             try store.directory.layer(layer.diffID).eachEntry { entry throws(LayerError) in try tree.apply(entry) }
         }
-        var devices: [BootstrapWriter.Device] = []
-        for key in keys {
-            let blob: Blob = try store.blobs.blob(key)
-            try store.trust.refuseInvalidLayers(among: [blob])
-            devices.append(.init(size: blob.boundaries.rawSize, tag: key.blob.hex))
-        }
+        let blobs: [Blob] = try turn.withLock { _ throws(StoreError) in try keys.map(store.blobs.blob) }
+        try store.trust.refuseInvalidLayers(among: blobs)
+        let devices: [BootstrapWriter.Device] = blobs.map { .init(size: $0.boundaries.rawSize, tag: $0.key.blob.hex) }
         do {
             if let model { try tree.add(model.files) { numbers[$0.layerID] ?? 0 } }
             var id: [UInt8] = Array(SHA256.hash(Array(volume.utf8) + [0] + name.rawBytes).rawBytes.prefix(16))

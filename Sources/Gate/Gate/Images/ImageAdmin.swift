@@ -13,6 +13,7 @@ final class ImageAdmin: Sendable {
     let opener: ImageOpener
     let reports: ImageReports
     let pulls: Pulls
+    let builds: BootstrapBuilds
     private let outbox: Outbox
     private let log: GateLog
     let turn = ImageTurn()
@@ -29,20 +30,30 @@ final class ImageAdmin: Sendable {
         opener = ImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, log: log)
         reports = ImageReports(store: store, blobs: blobs, mounts: mounts, taints: taints, log: log)
         pulls = Pulls(opener: opener, reports: reports, counters: context.counters, outbox: outbox)
+        builds = BootstrapBuilds(store: store, turn: turn)
         verification = Verification(
             store: store, blobs: blobs, mounts: mounts, taints: taints, counters: context.counters, outbox: outbox,
             syncer: syncer, log: log)
     }
 
     /// Carries out one request and replies. `list` omits images with more than `maxBlobs`.
-    func carryOut(_ request: GateProtocol.Request, _ number: Caller, _ files: [File], maxBlobs: Int) {
+    /// - Parameter refusal: called with the turn, before the request is carried out.
+    func carryOut(
+        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], maxBlobs: Int,
+        built: BuiltBootstrap? = nil, refusal: () -> GateProtocol.Event? = { nil }
+    ) {
         turn.withLock { isStopping in
-            guard isStopping else { return perform(request, number, files, maxBlobs) }
-            outbox.send(.refused(EAGAIN, "chunkgate is stopping"), number: number)
+            if isStopping { return outbox.send(.refused(EAGAIN, "chunkgate is stopping"), number: number) }
+            if let refusal: GateProtocol.Event = refusal() { return outbox.send(refusal, number: number) }
+            // The next chunkd may have listed the images during the build, and would not know of this one.
+            if built != nil, outbox.hasSuccessor(number) { return }
+            perform(request, number, files, maxBlobs, built)
         }
     }
 
-    private func perform(_ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int) {
+    private func perform(
+        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int, _ built: BuiltBootstrap?
+    ) {
         do throws(StoreError) {
             switch request {
             case .openImage(let digest, let mount, let blobCount):
@@ -55,8 +66,11 @@ final class ImageAdmin: Sendable {
                 let image = try opener.open(digest, files, blobCount: names.count, names: names, mount: mount)
                 outbox.send(.image(try reports.info(image)), number: number)
             case .openOCIImage(let digest, let mount):
-                let image = try opener.openOCIImage(digest, files, mount: mount)
-                outbox.send(.image(try reports.info(image)), number: number)
+                switch try opener.openOCIImage(digest, files, mount: mount, with: built) {
+                case .opened(let image): outbox.send(.image(try reports.info(image)), number: number)
+                case .lacks(let recipe):
+                    try builds.add(recipe) { [self] in carryOut(request, number, files, maxBlobs: maxBlobs, built: $0) }
+                }
             case .openPull(let digest):
                 try pulls.open(digest, files)
                 outbox.send(.image(reports.state(of: digest)), number: number)

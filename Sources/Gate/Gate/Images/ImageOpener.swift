@@ -10,8 +10,11 @@ import Synchronization
 /// The gate makes the bootstrap of an OCI image itself, from the headers of the layers that its config names, so
 /// no other process can give a file another one's content.
 struct ImageOpener {
-    /// Stands for a bootstrap that is made at the first mount. Earlier releases take it for damage, and replace it too.
-    private static let deferredBootstrap: [UInt8] = [0]
+    enum Outcome {
+        case opened(StoredImage)
+        /// The request must be repeated with this bootstrap.
+        case lacks(BootstrapRecipe)
+    }
 
     let store: Store
     let blobs: BlobTable
@@ -38,7 +41,7 @@ struct ImageOpener {
 
     private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
         let image = try blobs.load(digest)
-        if mount, image.bootstrapSize == Self.deferredBootstrap.count {
+        if mount, image.bootstrapSize == StagedBootstrap.deferred.count {
             throw StoreError(.notFound, "image \(digest) has no bootstrap yet", errno: ENOENT)
         }
         if mount { try mounts.mount(image) }
@@ -70,12 +73,14 @@ struct ImageOpener {
 
     /// Opens an OCI image, and mounts it if `mount` is true. An image that is not here is made of its layers;
     /// `.notFound` names one that is missing. A third file defers its bootstrap.
-    func openOCIImage(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
-        do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
+    func openOCIImage(
+        _ digest: Digest, _ files: [File], mount: Bool, with built: BuiltBootstrap?
+    ) throws(StoreError) -> Outcome {
+        do throws(StoreError) { return .opened(try openKnown(digest, mount: mount)) } catch {
             guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count >= 2 else {
                 throw error
             }
-            if error.code != .notFound { ToleratedErrors.note("damaged image is replaced", error) }
+            if error.code != .notFound, built == nil { ToleratedErrors.note("damaged image is replaced", error) }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
         let (config, diffIDs, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
@@ -85,8 +90,15 @@ struct ImageOpener {
         }
         try blobs.requireRoom(for: [], besides: try store.imageCount())
         try checkKinds(of: layers, files: model?.contents ?? [], in: digest)
-        let bootstrap: [UInt8]
-        do throws(StoreError) { bootstrap = try Bootstraps(store: store).merged(layers, model, of: digest) } catch {
+        guard let built else {
+            let isDeferred: Bool = files.count > 2 && !mount
+            return .lacks(
+                BootstrapRecipe(kind: .merged(model: model, isDeferred: isDeferred), image: digest, layers: layers))
+        }
+        let bootstrap: StagedBootstrap
+        switch try built.outcome(for: layers) {
+        case .success(let staged): bootstrap = staged
+        case .failure(let error):
             let attested = diffIDs.filter(store.trust.isAttested)
             guard error.errno == EINVAL, !attested.isEmpty else { throw error }
             // These layers would be in the way of a right index.
@@ -94,12 +106,10 @@ struct ImageOpener {
             _ = remover.removeUnneeded()
             throw StoreError(error.code, "\(error); its lazy index may be invalid: recreate it", errno: EINVAL)
         }
-        let parts = OCIImageRecord(
-            manifest: digest, config: config, bootstrap: SHA256.hash(bootstrap), layers: layers)
-        let stored: [UInt8] = files.count > 2 && !mount ? Self.deferredBootstrap : bootstrap
-        _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: stored)
+        let parts = OCIImageRecord(manifest: digest, config: config, bootstrap: bootstrap.digest, layers: layers)
+        _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: bootstrap)
         remover.newLayers.forget(where: Set(diffIDs).contains)
-        return try openKnown(digest, mount: mount)
+        return .opened(try openKnown(digest, mount: mount))
     }
 
     /// The layers of an OCI image for containers, from its manifest and config. Those in `wanted` must be here.

@@ -254,18 +254,21 @@ final class LayerAdmin: Sendable {
             }
             try images.blobs.requireRoom(for: files[2...], besides: 0)
         }
-        try images.turn.withLock { _ throws(StoreError) in
-            let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
-            if images.store.trust.distrusts(signer) { throw refusal }
-            guard
-                try images.store.layers.addAttested(
-                    attestation, by: signer, headers: files[0], index: files.dropFirst(2).first,
-                    dropDraft: { removeDraft(layer) })
-            else {
-                proofs.blame(signer, for: layer)
-                throw refusal
-            }
-            images.remover.newLayers.note(layer)
+        let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
+        if images.store.trust.distrusts(signer) { throw refusal }
+        let isValid: Bool = try images.store.layers.addAttested(
+            attestation, by: signer, headers: files[0], index: files.dropFirst(2).first,
+            dropDraft: { removeDraft(layer) },
+            exclusively: { place throws(StoreError) in
+                try images.turn.withLock { _ throws(StoreError) in
+                    if images.store.trust.distrusts(signer) { throw refusal }
+                    try place()
+                    images.remover.newLayers.note(layer)
+                }
+            })
+        guard isValid else {
+            images.turn.withLock { _ in proofs.blame(signer, for: layer) }
+            throw refusal
         }
         guard let index = attestation.index else { return }
         // An earlier image may have left the layer's data here. It proves nothing about these headers.

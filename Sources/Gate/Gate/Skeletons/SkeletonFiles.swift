@@ -13,6 +13,8 @@ struct SkeletonFiles: Sendable {
         let bootstrap: Digest
         let bootstrapSize: UInt64
         let devices: [UInt64]
+        /// The image that needs it.
+        let requester: Digest
     }
 
     let records: ImageRecords
@@ -64,17 +66,23 @@ struct SkeletonFiles: Sendable {
     /// Returns the reason if this node cannot use skeletons.
     func test() throws -> String? { try withTemporary(Self.testName, SkeletonTest.run) }
 
-    /// The number of inodes in a bootstrap, from its superblock.
+    /// The number of inodes in a bootstrap, from its superblock. It is limited, since a native image's maker states it.
     func inodeCount(of image: Digest) -> UInt64 {
         let offset: UInt64 = 1024 + 16
         // A build reports the error of a bootstrap that cannot be read.
         var field = ByteReader((try? records.bootstrapFile(image).bytes(at: offset, count: 8)) ?? [])
-        return field.integer() ?? 0
+        return min(field.integer() ?? 0, 1 << 32)
+    }
+
+    /// Throws if the disk is too full to begin a skeleton.
+    func requireSpace() throws {
+        try DiskFloor.check(try Directory.open(records.directory.root), directory, for: 0)
     }
 
     /// Replaces a skeleton. Returns the number of entries that it lacks, and the reason for the first.
+    /// - Parameter mayContinue: called before each batch of entries.
     func build(
-        _ name: SkeletonName, from source: Source, isWanted: @escaping @Sendable () -> Bool
+        _ name: SkeletonName, from source: Source, mayContinue: @escaping @Sendable () throws -> Void
     ) throws -> (omitted: UInt64, reason: SystemError?) {
         let bytes: [UInt8] = try records.bootstrap(of: source.image).contents(limit: Limits.maxBootstrapSize)
         try requireDigest(SHA256.hash(bytes), source.bootstrap, of: "the bootstrap")
@@ -93,7 +101,7 @@ struct SkeletonFiles: Sendable {
                     try Directory.give(temporary + "/fs", uid: geteuid(), gid: getegid())
                     let top: File = try Directory.open(temporary + "/fs")
                     let writer = SkeletonWriter(tree, links: try Directory.open(temporary)) {
-                        guard isWanted() else { throw SystemError(ECANCELED, "build") }
+                        try mayContinue()
                         try DiskFloor.check(top, target, for: 0)
                     }
                     let outcome: SkeletonWriter.Outcome = try writer.write(root, into: top)

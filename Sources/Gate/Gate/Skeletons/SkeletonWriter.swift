@@ -43,7 +43,7 @@ final class SkeletonWriter: Sendable {
         EPERM, EACCES, EOPNOTSUPP, EINVAL, E2BIG, ERANGE, EFBIG, EMLINK, ENAMETOOLONG,
     ]
     /// Entries between two calls of `mayContinue`.
-    private static let batch: Int = 512
+    static let batch: Int = 512
     /// A container waits for this work, which is all in the kernel, while the download of its image competes for the CPUs.
     private static let maxThreads: Int = 16
     /// Waiting directories from which further threads are worth their start.

@@ -16,10 +16,19 @@ final class Skeletons: Sendable {
         let resume: @Sendable () -> Void
     }
 
+    private struct Failure {
+        /// The builds that began and failed.
+        var builds: Int = 0
+        var retry: Monotonic = .now
+    }
+
     private struct State {
         /// Of the layers and images that containerd has.
         var sources: [SkeletonName: SkeletonFiles.Source] = [:]
         var running: Set<Job> = []
+        /// The running builds that have a thread.
+        var begun: Set<SkeletonName> = []
+        var failures: [SkeletonName: Failure] = [:]
         var waiters: [Waiter] = []
         /// Nil until a test has given an answer.
         var isSupported: Bool?
@@ -32,23 +41,27 @@ final class Skeletons: Sendable {
 
     /// Limit of inodes that a caller who must not wait does wait for: 50,000 × 45 µs = 2.3 s of CPU.
     private static let maxUrgentInodes: UInt64 = 50_000
-    /// Limit of a bootstrap that is held in memory beside others: 16 threads × 16 MiB, and one of up to 1 GiB.
+    /// Limit of a bootstrap that is held in memory beside many others: 16 threads × 16 MiB, and two of up to 1 GiB.
     private static let maxSharedBytes: UInt64 = 16 << 20
+    /// After a build that began and failed. A container in a crash loop asks twice at each start.
+    private static let backoff = Backoff(first: .seconds(60), limit: .seconds(3600))
 
     private let store: Store
     private let files: SkeletonFiles
     private let counters: GateCounters
     private let log: GateLog
-    /// There are many threads, so that the huge layers of one image do not delay another's.
-    private let pool = WorkerPool("skeletons", threads: 0...16, capacity: .max)
+    private let inodes: InodeBudget
+    /// Shared among images. Work for no image has the requester nil.
+    private let pool = FairPool<Digest?>("skeletons", threads: 16)
+    private let largePool = FairPool<Digest?>("big-skeleton", threads: 2)
     private let state = Monitor(State())
-    private let largeBuild = Mutex(())
 
     init(store: Store, trash: SnapshotTrash, counters: GateCounters, log: GateLog) {
         self.store = store
         self.counters = counters
         self.log = log
         files = SkeletonFiles(records: store.records, trash: trash)
+        inodes = InodeBudget(at: store.directory.root)
     }
 
     /// Takes over what an earlier process has left. It must precede the first mount.
@@ -82,7 +95,7 @@ final class Skeletons: Sendable {
     func note(_ image: StoredImage, as name: SkeletonName) {
         let source = SkeletonFiles.Source(
             image: image.digest, bootstrap: image.digests.bootstrap, bootstrapSize: image.bootstrapSize,
-            devices: image.blobs.map(\.boundaries.rawSize))
+            devices: image.blobs.map(\.boundaries.rawSize), requester: store.name(of: image.digest))
         state.withLock { state in
             state.sources[name] = source
             state.released[name] = nil
@@ -100,12 +113,11 @@ final class Skeletons: Sendable {
         guard isSupported != false else { return answer(.unsupported) }
         let missing: [SkeletonName] = names.filter { record(of: $0) == nil }
         let sources: [SkeletonFiles.Source] = state.withLock { state in missing.compactMap { state.sources[$0] } }
-        // Each term is limited, since the count of a native image is its maker's.
-        let inodes: UInt64 = sources.reduce(0) { $0 + min(files.inodeCount(of: $1.image), 1 << 32) }
+        let count: UInt64 = sources.reduce(0) { $0 + files.inodeCount(of: $1.image) }
         let tests: [Job] = isSupported == nil ? [.test] : []
         let builds: [Job] = missing.map(Job.build)
         (tests + builds).forEach(start)
-        after(mayWait || inodes <= Self.maxUrgentInodes ? tests + builds : tests) { [self] in
+        after(mayWait || count <= Self.maxUrgentInodes ? tests + builds : tests) { [self] in
             switch state.withLock({ $0.isSupported }) {
             case false?: answer(.unsupported)
             case true? where missing.allSatisfy({ record(of: $0) != nil }): answer(.ready)
@@ -147,7 +159,10 @@ final class Skeletons: Sendable {
 
     private func start(_ job: Job) {
         guard state.withLock({ $0.running.insert(job).inserted }) else { return }
-        pool.add { [self] _ in
+        var source: SkeletonFiles.Source?
+        if case .build(let name) = job { source = state.withLock { $0.sources[name] } }
+        let isLarge: Bool = (source?.bootstrapSize ?? 0) > Self.maxSharedBytes
+        (isLarge ? largePool : pool).add(for: source?.requester) { [self] in
             switch job {
             case .test: test()
             case .build(let name): build(name)
@@ -178,41 +193,78 @@ final class Skeletons: Sendable {
     }
 
     private func build(_ name: SkeletonName) {
-        guard let source = state.withLock({ $0.sources[name] }) else { return }
-        let isWanted: @Sendable () -> Bool = { [state] in
-            state.withLock { $0.sources[name] != nil && $0.isSupported != false }
+        let source: SkeletonFiles.Source? = state.withLock { state in
+            state.begun.insert(name)
+            return state.failures[name].map { $0.retry > .now } == true ? nil : state.sources[name]
         }
-        let began: Monotonic = .now
+        defer { state.withLock { _ = $0.begun.remove(name) } }
+        guard let source else { return }
         do {
             // A build removes what is there, which containers may be using if it is only unreadable.
             guard try readRecord(of: name) == nil else { return }
-            let run = { [files] in try files.build(name, from: source, isWanted: isWanted) }
-            let gaps = try source.bootstrapSize > Self.maxSharedBytes ? largeBuild.withLock { _ in try run() } : run()
-            state.withLock { $0.unsynced[name] = .now }
-            var fields: KeyValuePairs<String, String> = [
-                "name": "\(name)", "milliseconds": "\(Monotonic.now.milliseconds(since: began))",
-            ]
-            if let reason: SystemError = gaps.reason {
-                counters.add(.skeletonOmissions, gaps.omitted)
-                fields = ["name": "\(name)", "omitted": "\(gaps.omitted)", "reason": "\(reason)"]
-            }
-            log.log(.info, "skeleton built", fields)
-        } catch {
-            guard isWanted() else { return }
-            counters.add(.skeletonErrors)
-            log.log(.warning, "skeleton not built", ["name": "\(name)", "error": "\(error)"])
+            try files.requireSpace()
+            try inodes.reserve(files.inodeCount(of: source.image), for: name)
+        } catch { return noteFailure(of: name, error, hasBegun: false) }
+        defer { inodes.release(name) }
+        do { try write(name, from: source) } catch { noteFailure(of: name, error, hasBegun: true) }
+    }
+
+    private func isWanted(_ name: SkeletonName) -> Bool {
+        state.withLock { $0.sources[name] != nil && $0.isSupported != false }
+    }
+
+    private func write(_ name: SkeletonName, from source: SkeletonFiles.Source) throws {
+        let began: Monotonic = .now
+        let gaps = try files.build(name, from: source) { [self] in
+            guard isWanted(name) else { throw SystemError(ECANCELED, "build") }
+            try inodes.spend(UInt64(SkeletonWriter.batch), for: name)
         }
+        state.withLock { state in
+            state.unsynced[name] = .now
+            state.failures[name] = nil
+        }
+        var fields: KeyValuePairs<String, String> = [
+            "name": "\(name)", "milliseconds": "\(Monotonic.now.milliseconds(since: began))",
+        ]
+        if let reason: SystemError = gaps.reason {
+            counters.add(.skeletonOmissions, gaps.omitted)
+            fields = ["name": "\(name)", "omitted": "\(gaps.omitted)", "reason": "\(reason)"]
+        }
+        log.log(.info, "skeleton built", fields)
+    }
+
+    /// A refusal costs nothing, so the next request checks again, and only the first is reported.
+    private func noteFailure(of name: SkeletonName, _ error: any Error, hasBegun: Bool) {
+        let isReported: Bool = state.withLock { state in
+            guard state.sources[name] != nil, state.isSupported != false else { return false }
+            var failure: Failure = state.failures[name] ?? Failure()
+            if hasBegun {
+                failure.builds += 1
+                let delay: Duration = Self.backoff.delay(afterFailures: failure.builds)
+                failure.retry = .now.adding(milliseconds: Int(delay / .milliseconds(1)))
+            }
+            return state.failures.updateValue(failure, forKey: name) == nil || hasBegun
+        }
+        guard isReported, let image: Digest = state.withLock({ $0.sources[name]?.requester }) else { return }
+        counters.add(.skeletonErrors)
+        log.log(.warning, "skeleton not built", ["name": "\(name)", "image": "\(image)", "error": "\(error)"])
     }
 
     // MARK: Syncing and removing
 
     /// Removes a skeleton that containerd no longer needs, now or when its file system has ended.
     func release(_ name: SkeletonName) {
-        state.withLock { $0.sources[name] = nil }
-        // A build ends within one batch. One that hangs on a frozen disk is removed at the next start.
-        let ended = Monitor(false)
-        afterBuild(of: name) { ended.update { $0 = true } }
-        _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
+        let isWriting: Bool = state.withLock { state in
+            state.sources[name] = nil
+            state.failures[name] = nil
+            return state.begun.contains(name)
+        }
+        if isWriting {
+            // A build ends within one batch. One that hangs on a frozen disk is removed at the next start.
+            let ended = Monitor(false)
+            afterBuild(of: name) { ended.update { $0 = true } }
+            _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
+        }
         let record: SkeletonRecord? = tolerating("cannot read a skeleton") { try files.record(of: name) }
         guard let image: Digest = record?.image else { return }
         state.withLock { $0.released[name] = image }
@@ -240,7 +292,7 @@ final class Skeletons: Sendable {
             return state.unsynced
         }
         guard !due.isEmpty else { return }
-        pool.add { [self] _ in
+        pool.add(for: nil) { [self] in
             let isSynced: Bool = tolerating("cannot sync skeletons") { try files.sync(Array(due.keys)) } != nil
             state.withLock { state in
                 state.isSyncing = false

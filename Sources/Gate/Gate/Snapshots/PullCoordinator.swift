@@ -5,8 +5,7 @@ import LinuxSystem
 import Synchronization
 
 /// Carries out chunksnap's requests for images and layers, and keeps chunkd from taking them away: between the answer
-/// to containerd and containerd's own mount, nothing else shows that they are needed. All calls except `forgetAll` and
-/// `answerAtOnce` come on the admin thread.
+/// to containerd and containerd's own mount, nothing else shows that they are needed. Thread-safe.
 final class PullCoordinator: Sendable {
     private let images: ImageAdmin
     private let layers: SnapshotLayers
@@ -24,7 +23,7 @@ final class PullCoordinator: Sendable {
     /// Forgets all native images. A chunksnap that has just connected names again those that it needs.
     func forgetAll() { held.withLock { $0 = [:] } }
 
-    /// The refusal of a request of chunkd; nil when the request may be carried out.
+    /// The refusal of a request of chunkd; nil when the request may be carried out. The caller holds the turn.
     func refusal(of request: GateProtocol.Request) -> GateProtocol.Event? {
         switch request {
         case .closeImage(let digest), .removeImage(let digest):
@@ -58,10 +57,14 @@ final class PullCoordinator: Sendable {
             ?? .refused(EINVAL, "image \(image) has other layers")
     }
 
-    func carryOut(_ request: GateProtocol.Request, _ answer: SnapshotAnswer) {
+    func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer, built: BuiltBootstrap? = nil) {
         images.turn.withLock { isStopping in
             guard !isStopping else { return answer(.refused(EAGAIN, "chunkgate is stopping")) }
-            do throws(StoreError) { answer(try perform(request)) } catch {
+            do throws(StoreError) {
+                guard case .addLayer(let layer) = request else { return answer(try perform(request)) }
+                guard let recipe: BootstrapRecipe = try layers.add(layer, with: built) else { return answer(.done()) }
+                try images.builds.add(recipe) { [self] in carryOut(request, answer, built: $0) }
+            } catch {
                 // A missing image is no problem: chunksnap has it fetched.
                 if error.errno != ENOENT {
                     log.log(
@@ -87,7 +90,6 @@ final class PullCoordinator: Sendable {
             try refuseWithheld(manifest)
             try layers.find(chain, of: manifest)
         case .endPull(let manifest): images.pulls.abandon(manifest)
-        case .addLayer(let layer): try layers.add(layer)
         case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids)))
         case .removeSnapshot(let id):
             try layers.remove(id)

@@ -8,7 +8,7 @@ typealias SnapshotAnswer = @Sendable (GateProtocol.Event) -> Void
 /// The directories of container snapshots: `<root>/snapshots/<id>/{fs,work}`. They belong to root, and containers write
 /// into them through overlay file systems. chunksnap is not root, so chunkgate makes and removes them for it.
 ///
-/// One thread makes, removes and lists them, one measures them, and one deletes removed ones.
+/// One thread makes, removes and lists them, a few measure and seal them, and one deletes removed ones.
 final class SnapshotDirectories: Sendable {
     private let path: String
     let mapped: MappedLayers
@@ -18,8 +18,8 @@ final class SnapshotDirectories: Sendable {
     private let log: GateLog
     private let engine: any Engine
     private let quick = JobThread("snapshots", capacity: 256)
-    /// Measurements may take minutes. When this many wait, further requests are refused with EAGAIN.
-    private let slow = JobThread("snapshot-usage", capacity: 64)
+    /// Measurements may take minutes, so a snapshot gets one thread. When 64 wait, further ones get EAGAIN.
+    private let slow = SerialQueues<UInt64>("usage", threads: 4, capacity: 64)
 
     /// A disk that cannot be written or read is no error here: only the requests that need it fail.
     init(store: Store, counters: GateCounters, log: GateLog, engine: any Engine) {
@@ -59,7 +59,7 @@ final class SnapshotDirectories: Sendable {
     func take(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) -> Bool {
         if request == .awaitDeletion { return trash.afterDeletion { answer(.done()) } }
         guard case .snapshotUsage(let id) = request else { return quick.add { [self] in carryOut(request, answer) } }
-        if !slow.add({ [self] in measure(id, answer) }) {
+        if !slow.add(id, { [self] _ in measure(id, answer) }) {
             refuse(
                 answer, .snapshotUsageErrors,
                 SystemError(EAGAIN, "measure snapshot", "\(id): too many pending requests"))
@@ -103,7 +103,7 @@ final class SnapshotDirectories: Sendable {
         let seal = SnapshotSeal(directory: "\(path)/\(id)")
         do throws(SystemError) {
             if let value: UInt64 = try seal.read() { return answer(.done(value)) }
-            let isQueued: Bool = slow.add { [self] in
+            let isQueued: Bool = slow.add(id) { [self] _ in
                 attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in .done(try seal.make()) }
             }
             if !isQueued { throw SystemError(EAGAIN, "seal snapshot", "\(id): too many pending requests") }

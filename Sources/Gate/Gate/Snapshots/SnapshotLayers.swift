@@ -66,11 +66,13 @@ final class SnapshotLayers: Sendable {
         StoreError(.notFound, "layer \(chain) is not on this node", errno: ENOENT)
     }
 
-    func add(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
-        try addFileSystem(layer)
+    /// Nil if the layer is added. Otherwise the call must be repeated with the bootstrap that it lacks.
+    func add(_ layer: GateProtocol.SnapshotLayer, with built: BuiltBootstrap?) throws(StoreError) -> BootstrapRecipe? {
+        if let recipe: BootstrapRecipe = try addFileSystem(layer, with: built) { return recipe }
         if !layer.isRestored { skeletons.begin(.layer(layer.id)) }
         views.note(layer)
         _ = views.begin(prepareView)
+        return nil
     }
 
     /// Records a `showSnapshot` request; false if there are no views. It needs no turn.
@@ -98,14 +100,20 @@ final class SnapshotLayers: Sendable {
         return outcome.wait { $0 } ?? .missing
     }
 
-    private func addFileSystem(_ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
+    private func addFileSystem(
+        _ layer: GateProtocol.SnapshotLayer, with built: BuiltBootstrap?
+    ) throws(StoreError) -> BootstrapRecipe? {
         let image: Digest = LayerLinks.image(for: layer)
         let linked: Digest? = links.image(of: layer.id)
         guard linked ?? image == image else {
             throw StoreError(.busy, "snapshot \(layer.id) already has another layer", errno: EEXIST)
         }
+        // The link was made before the build.
+        guard built == nil || linked != nil else {
+            throw StoreError(.notFound, "snapshot \(layer.id) was removed while its layer was added", errno: ENOENT)
+        }
         let isThere: Bool = store.chain(of: image) != nil
-        if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return }
+        if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return nil }
         guard
             let diffID: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
                 ?? (layer.isRestored ? images.pulls.anyLayer(layer.chain) : nil)
@@ -113,7 +121,7 @@ final class SnapshotLayers: Sendable {
             if layer.isRestored, linked != nil, isThere,
                 tolerating("cannot load an image", { try isComplete(image) }) == true
             {
-                return
+                return nil
             }
             throw Self.missing(layer.chain)
         }
@@ -121,24 +129,26 @@ final class SnapshotLayers: Sendable {
             try attempt("add snapshot \(layer.id)") { () throws(SystemError) in try links.link(layer.id, to: image) }
         }
         unwanted.withLock { $0[image] = nil }
-        if !isThere { try make(image, of: diffID, layer) }
+        if !isThere {
+            let stored: OCIImageRecord.Layer = try store.layers.layer(diffID)
+            guard let built else {
+                return BootstrapRecipe(kind: .single(layer), image: layer.manifest, layers: [stored])
+            }
+            try make(image, of: stored, layer, from: try built.outcome(for: [stored]))
+        }
         images.pulls.noteAdded(image, of: layer.chain)
         if !layer.isRestored { try mounts.mount(layer.id, image) }
+        return nil
     }
 
-    private func make(_ image: Digest, of diffID: Digest, _ layer: GateProtocol.SnapshotLayer) throws(StoreError) {
-        let stored: OCIImageRecord.Layer = try store.layers.layer(diffID)
-        let bootstrap: [UInt8]
-        do throws(StoreError) {
-            bootstrap = try Bootstraps(store: store)
-                .single(stored, chain: layer.chain, above: LowerSnapshots(layer.below, in: store))
-        } catch {
-            // containerd unpacks the rest. If an indexer is at fault, the layer would be in the way of a right index.
-            if !layer.isRestored { images.pulls.end([layer.manifest]) }
-            throw error
-        }
-        let parts = OCIImageRecord(
-            snapshot: image, chain: layer.chain, bootstrap: SHA256.hash(bootstrap), layer: stored)
+    private func make(
+        _ image: Digest, of stored: OCIImageRecord.Layer, _ layer: GateProtocol.SnapshotLayer,
+        from outcome: Result<StagedBootstrap, StoreError>
+    ) throws(StoreError) {
+        // containerd unpacks the rest. If an indexer is at fault, the layer would be in the way of a right index.
+        if case .failure = outcome, !layer.isRestored { images.pulls.end([layer.manifest]) }
+        let bootstrap: StagedBootstrap = try outcome.get()
+        let parts = OCIImageRecord(snapshot: image, chain: layer.chain, bootstrap: bootstrap.digest, layer: stored)
         _ = try store.images.addOCIImage(parts, manifest: [], bootstrap: bootstrap)
     }
 

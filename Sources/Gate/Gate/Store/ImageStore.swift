@@ -76,12 +76,12 @@ struct ImageStore {
 
     /// Adds an OCI image whose layers are here. `bootstrap` was made of them.
     /// The file system of one layer has no manifest.
-    func addOCIImage(_ parts: OCIImageRecord, manifest: [UInt8], bootstrap: [UInt8]) throws(StoreError)
+    func addOCIImage(_ parts: OCIImageRecord, manifest: [UInt8], bootstrap: StagedBootstrap) throws(StoreError)
         -> StoredImage
     {
         try addImage(parts.manifest, manifest: manifest) { directory throws(StoreError) in
             try attempt("add image \(parts.manifest)") { () throws(SystemError) in
-                try StoreFiles.writeNew(directory + "/bootstrap.erofs", bootstrap)
+                try bootstrap.move(to: directory + "/bootstrap.erofs")
             }
             try Self.write(parts, in: directory)
         }

@@ -14,6 +14,8 @@ struct LayerFiles {
     /// The directory in which the layer is written before it takes its place.
     var staged: LayerFiles { LayerFiles(layer: layer, path: StoreFiles.sibling(of: path)) }
 
+    var headersPath: String { path + "/headers.zst" }
+
     private func contents(_ name: String) throws(SystemError) -> [UInt8] {
         try StoreFiles.read("\(path)/\(name)", limit: Limits.maxBootstrapSize)
     }

@@ -69,20 +69,22 @@ struct LayerStore {
 
     /// Adds a layer without its data. `attestation` was checked, and `indexer` has signed it. Returns false, and
     /// adds nothing, when the layer has no data and its headers are not its archive.
-    /// - Parameter dropDraft: called before the layer's staged directory is replaced.
+    /// - Parameters:
+    ///   - dropDraft: called before the layer's staged directory is replaced.
+    ///   - exclusively: runs the last step, which must not overlap a removal. The headers are checked before it.
     func addAttested(
-        _ attestation: LayerAttestation, by indexer: String, headers: File, index: File?, dropDraft: () -> Void = {}
+        _ attestation: LayerAttestation, by indexer: String, headers: File, index: File?, dropDraft: () -> Void,
+        exclusively: (() throws(StoreError) -> Void) throws(StoreError) -> Void
     ) throws(StoreError) -> Bool {
         try Self.checkKind(of: attestation, index)
-        if let digest = attestation.index {
-            guard let index else {
-                throw StoreError(.manifestMismatch, "layer \(attestation.diffID) has no chunk index", errno: EINVAL)
-            }
-            _ = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
+        guard attestation.index == nil || index != nil else {
+            throw StoreError(.manifestMismatch, "layer \(attestation.diffID) has no chunk index", errno: EINVAL)
         }
         dropDraft()
         let files: LayerFiles = directory.layer(attestation.diffID)
         let temporary: String = files.staged.path
+        // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
+        defer { try? Directory.removeFlat(temporary) }
         try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
             _ = try StoreFiles.stage(files.path)
             if attestation.index != nil {
@@ -94,18 +96,22 @@ struct LayerStore {
         if attestation.isOfFile {
             try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
                 try StoreFiles.writeNew(temporary + "/headers.zst", [])
+            }
+        } else {
+            try StoreFiles.copyChecked(
+                headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: attestation.headers)
+            if attestation.index == nil, try !files.staged.headersAreWholeArchive() { return false }
+            // Headers that cannot be read would be in the way of the archive itself.
+            try files.staged.eachEntry { _ in }
+        }
+        try exclusively { () throws(StoreError) in
+            if let digest: Digest = attestation.index, let index {
+                _ = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
+            }
+            try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
                 try placeLayer(attestation.diffID)
             }
-            return true
         }
-        try StoreFiles.copyChecked(
-            headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: attestation.headers)
-        // Once it is in its place there is nothing to remove. What stays otherwise goes at the next start.
-        defer { try? Directory.removeFlat(temporary) }
-        if attestation.index == nil, try !files.staged.headersAreWholeArchive() { return false }
-        // Headers that cannot be read would be in the way of the archive itself.
-        try files.staged.eachEntry { _ in }
-        try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in try placeLayer(attestation.diffID) }
         return true
     }
 

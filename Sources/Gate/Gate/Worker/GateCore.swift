@@ -85,6 +85,7 @@ final class GateCore: Sendable {
         try fills.start()
         try snapshots.start()
         try admin.start()
+        try images.builds.start()
         try searches.start()
         try layers.start()
         for loop in engine.loops { try loop.start(log: log) }

@@ -1,0 +1,34 @@
+import ChunkCore
+import Glibc
+import Integrity
+import LinuxSystem
+
+/// A bootstrap that is on the disk and has no image yet. Unless an image takes it, its file goes with this object, or
+/// at the next start.
+final class StagedBootstrap: Sendable {
+    /// Stands for a bootstrap that is made at the first mount. Earlier releases take it for damage, and replace it too.
+    static let deferred: [UInt8] = [0]
+
+    let digest: Digest
+    private let directory: String
+
+    private var path: String { directory + "/bootstrap.erofs" }
+
+    init(_ bytes: [UInt8], isDeferred: Bool = false, in store: StoreDirectory) throws(StoreError) {
+        digest = SHA256.hash(bytes)
+        directory = try attempt("write a bootstrap") { () throws(SystemError) in
+            try Directory.createTemporary(StoreFiles.newPrefix + "bootstrap", in: store.root + "/images")
+        }
+        try attempt("write a bootstrap") { () throws(SystemError) in
+            try StoreFiles.writeNew(path, isDeferred ? Self.deferred : bytes)
+            try File(path: path, flags: O_RDONLY | O_NOFOLLOW).writeBack()
+        }
+    }
+
+    deinit { try? Directory.removeFlat(directory) }
+
+    func move(to target: String) throws(SystemError) {
+        try Directory.rename(path, to: target)
+        rmdir(directory)
+    }
+}

@@ -1,0 +1,232 @@
+import ChunkCore
+import Glibc
+import Integrity
+import LinuxSystem
+import TestSupport
+import Testing
+
+/// One tenant's image takes neither the time nor the inodes of another.
+@Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
+struct TenantTests {
+    /// An OCI image of one layer.
+    private struct Image {
+        let archive: [UInt8]
+        let layer: Digest
+        let documents: [[UInt8]]
+
+        var digest: Digest { SHA256.hash(documents[0]) }
+
+        init(_ name: String, entries: Int = 0, of kind: TarArchive.Kind = .file) {
+            var tar = TarArchive()
+            tar.add(name, .file, Array(name.utf8))
+            for number in 0..<entries { tar.add("\(number)", kind) }
+            archive = tar.whole
+            layer = SHA256.hash(archive)
+            let config = Array(#"{"rootfs":{"type":"layers","diff_ids":["\#(layer)"]}}"#.utf8)
+            documents = [Array(#"{"config":{"digest":"\#(SHA256.hash(config))"},"layers":[]}"#.utf8), config]
+        }
+
+        func adding(_ id: UInt64) -> GateProtocol.Request {
+            .addLayer(.init(id: id, chain: layer, manifest: digest, isRestored: false, below: []))
+        }
+    }
+
+    /// A gate, with clients in the places of chunkd and chunksnap.
+    private struct Node {
+        let gate: RunningGate
+        var agent: GateClient
+        let snapshotter: GateClient
+
+        /// The number of a request that is answered later.
+        private static let late: UInt32 = 77
+
+        init(state: String? = nil) throws {
+            gate = try RunningGate(ScratchDirectory("tenants"), state: state)
+            agent = try gate.connect()
+            snapshotter = try gate.connectSnapshotter()
+        }
+
+        func write(_ image: Image) throws {
+            try #require(try agent.ask(.beginLayer(image.layer)) == TenantTests.done)
+            let append = GateProtocol.Request.appendLayer(image.layer, count: UInt32(image.archive.count))
+            try #require(try agent.ask(append, [GateImage.sealed(image.archive)]) == TenantTests.done)
+            try #require(try agent.ask(.endLayer(image.layer)) == TenantTests.done)
+        }
+
+        func pull(_ image: Image) throws {
+            try write(image)
+            let files: [[UInt8]] = image.documents + [Array("\(image.layer.hex)\n".utf8)]
+            try #require(errno(try agent.ask(.openPull(manifest: image.digest), files.map(GateImage.sealed))) == 0)
+        }
+
+        /// Sends a request, and holds it at a system call of these threads.
+        func stall(
+            _ request: GateProtocol.Request, _ files: [[UInt8]] = [], of client: GateClient,
+            at call: String = "sync_file_range", in threads: String = "bootstraps"
+        ) throws -> SystemCallFault {
+            let fault = try SystemCallFault(.stall, of: [call], inThreads: threads, of: try gate.child())
+            try client.send(request, number: Self.late, files.map(GateImage.sealed))
+            try #require(Wait.until(.seconds(20)) { fault.isReached })
+            return fault
+        }
+
+        /// Lets the stalled request go on, and returns its errno.
+        func finish(_ fault: SystemCallFault, of client: GateClient) throws -> Int32 {
+            fault.end()
+            return try client.event { event, number in number == Self.late ? errno(event) : nil }
+        }
+
+        func errno(_ event: GateProtocol.Event) -> Int32 {
+            if case .reply(let errno, _, _) = event { Int32(errno) } else { 0 }
+        }
+
+        func skeleton(_ id: UInt64) throws -> GateProtocol.SkeletonState? {
+            let answer = try snapshotter.ask(.awaitSkeletons(.init(lowers: [id]), mayWait: true))
+            guard case .reply(0, let value, _) = answer else { return nil }
+            return GateProtocol.SkeletonState(rawValue: value)
+        }
+
+        func text(_ path: String) -> String { TemporaryDirectory.text(of: "\(gate.state)/gate/\(path)") }
+        func names(_ path: String) -> [String]? { try? Directory.names("\(gate.state)/gate/\(path)") }
+    }
+
+    private static let done = GateProtocol.Event.reply(errno: 0, value: 0, message: "")
+
+    private let slow = Image("slow")
+    private let small = Image("small")
+
+    // MARK: Time
+
+    @Test func aLayerIsAddedAndRemovedWhileAnothersBootstrapIsBuilt() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try [slow, small].forEach(node.pull)
+        let fault = try node.stall(slow.adding(1), of: node.snapshotter)
+        try node.snapshotter.send(slow.adding(1), number: 78)
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
+        #expect(try node.skeleton(2) == .ready && node.text("lower/2/fs/small") == "small")
+        #expect(try node.snapshotter.ask(.removeSnapshot(id: 2)) == .reply(errno: 0, value: 1, message: ""))
+        #expect(try node.finish(fault, of: node.snapshotter) == 0)
+        #expect(try node.snapshotter.event { event, number in number == 78 ? event : nil } == Self.done)
+        #expect(node.text("lower/1/fs/slow") == "slow" && node.names("images")?.count == 1)
+    }
+
+    @Test func anImageIsMountedWhileAnothersBootstrapIsBuilt() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try [slow, small].forEach(node.write)
+        let fault = try node.stall(.openOCIImage(manifest: slow.digest, mount: true), slow.documents, of: node.agent)
+        _ = try node.agent.ask(
+            .openOCIImage(manifest: small.digest, mount: true), small.documents.map(GateImage.sealed))
+        #expect(node.text("images/\(small.digest.hex)/mnt/small") == "small")
+        #expect(try node.finish(fault, of: node.agent) == 0)
+        #expect(node.text("images/\(slow.digest.hex)/mnt/slow") == "slow")
+    }
+
+    @Test func aSnapshotIsMeasuredAndSealedWhileAnotherIsMeasured() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        for id: UInt64 in [1, 2] { _ = try node.snapshotter.ask(.makeSnapshot(id: id, like: .none)) }
+        let fault = try node.stall(.snapshotUsage(id: 1), of: node.snapshotter, at: "getdents64", in: "usage")
+        #expect(node.errno(try node.snapshotter.ask(.snapshotUsage(id: 2))) == 0)
+        #expect(node.errno(try node.snapshotter.ask(.makeSnapshot(id: 2, like: .snapshot(2)))) == 0)
+        #expect(try node.finish(fault, of: node.snapshotter) == 0)
+    }
+
+    // MARK: Changes during a build
+
+    @Test func aSnapshotThatIsRemovedDuringItsBuildLeavesNothing() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try node.pull(slow)
+        let fault = try node.stall(slow.adding(1), of: node.snapshotter)
+        #expect(try node.snapshotter.ask(.removeSnapshot(id: 1)) == .reply(errno: 0, value: 1, message: ""))
+        #expect(try node.finish(fault, of: node.snapshotter) == ENOENT)
+        #expect(Wait.until(.seconds(20)) { node.names("images") == [] && node.names("lower") == [] })
+    }
+
+    /// The earlier headers may have been an indexer's false ones.
+    @Test func theBootstrapOfAReplacedLayerIsNotUsed() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try node.pull(slow)
+        let fault = try node.stall(slow.adding(1), of: node.snapshotter)
+        #expect(try node.snapshotter.ask(.endPull(manifest: slow.digest)) == Self.done)
+        #expect(node.names("layers") == [])
+        try node.pull(slow)
+        #expect(try node.finish(fault, of: node.snapshotter) == EAGAIN)
+        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done)
+        #expect(node.text("lower/1/fs/slow") == "slow")
+    }
+
+    @Test func noImageIsAddedBehindTheNextAgent() throws {
+        var node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try node.write(slow)
+        let fault = try node.stall(.openOCIImage(manifest: slow.digest, mount: true), slow.documents, of: node.agent)
+        node.agent.close()
+        node.agent = try node.gate.connect()
+        #expect(try node.agent.ask(.list) == .end)
+        fault.end()
+        #expect(Wait.until(.seconds(20)) { node.names("images") == [] })
+        #expect(try node.agent.ask(.list) == .end)
+    }
+
+    @Test func theNextWorkerAddsTheLayerOfAnInterruptedBuild() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try node.pull(slow)
+        let fault = try node.stall(slow.adding(1), of: node.snapshotter)
+        kill(try node.gate.child(), SIGKILL)
+        fault.end()
+        #expect(node.snapshotter.waitClosed())
+        #expect(try node.gate.connectSnapshotter().ask(slow.adding(1)) == Self.done)
+        #expect(node.text("lower/1/fs/slow") == "slow" && node.names("images")?.count == 1)
+    }
+
+    // MARK: Inodes
+
+    private func inodes(of disk: LoopFileSystem) throws -> (free: Int, total: Int) {
+        var status = statvfs()
+        try retrying("statvfs") { statvfs(disk.path, &status) }
+        return (Int(status.f_ffree), Int(status.f_files))
+    }
+
+    @Test func aSkeletonIsNotBegunUntilATenthOfTheInodesWouldBeLeft() throws {
+        let disk = try LoopFileSystem(.ext4, size: 16 << 20)
+        let node = try Node(state: disk.path + "/state")
+        defer { withExtendedLifetime(disk) { node.gate.killAndUnmount() } }
+        let total: Int = try inodes(of: disk).total
+        let ballast: String = disk.path + "/others"
+        try Directory.create(ballast, mode: 0o700)
+        for number in 0..<total * 15 / 100 { _ = try File(path: "\(ballast)/\(number)", flags: O_CREAT | O_WRONLY) }
+        let many = Image("many", entries: total * 80 / 100)
+        try [many, small].forEach(node.pull)
+        #expect(try node.snapshotter.ask(many.adding(1)) == Self.done)
+        for _ in 0..<3 { #expect(try node.skeleton(1) == .missing) }
+        #expect(try inodes(of: disk).free > total * 80 / 100)
+        #expect(try node.agent.counters()[.skeletonErrors] == 1)
+        #expect(Wait.until(.seconds(20)) { node.gate.process.log.contains("too few inodes") })
+        #expect(node.text("lower/1/fs/many") == "many")
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done && node.skeleton(2) == .ready)
+
+        try Directory.removeFlat(ballast)
+        #expect(try node.skeleton(1) == .ready)
+    }
+
+    @Test func aBuildThatHasFailedIsNotRepeatedForEachRequest() throws {
+        let disk = try LoopFileSystem(.ext4, size: 16 << 20)
+        let node = try Node(state: disk.path + "/state")
+        defer { withExtendedLifetime(disk) { node.gate.killAndUnmount() } }
+        // Each directory takes a block of at least 1 KiB, and chunkgate leaves a sixteenth of the disk.
+        let many = Image("many", entries: 2500, of: .directory)
+        try node.pull(many)
+        try File(path: disk.path + "/others", flags: O_CREAT | O_WRONLY).allocate(disk.availableBytes() - (2 << 20))
+        #expect(try node.snapshotter.ask(many.adding(1)) == Self.done)
+        for _ in 0..<3 {
+            #expect(try node.skeleton(1) == .missing)
+            #expect(try node.snapshotter.ask(.awaitDeletion) == Self.done)
+        }
+        #expect(try node.agent.counters()[.skeletonErrors] == 1)
+    }
+}
