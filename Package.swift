@@ -149,21 +149,22 @@ let package = Package(
         // Core: values, codecs and state machines. No Foundation, no clock, no I/O.
         ours("ChunkCore", []),
         ours("PEMText"),
+        ours("FairShare"),
         ours("OCISpec", ["ChunkCore"]),
         ours("ImageFormat", ["ChunkCore"]),
         ours("Gossip", ["ChunkCore"]),
         ours("RetentionPlan", ["ChunkCore", "Gossip"]),
         ours("NodePlan", ["ChunkCore"]),
-        ours("FetchScheduling", ["ChunkCore", "Gossip", deque, heap]),
+        ours("FetchScheduling", ["ChunkCore", "FairShare", "Gossip", deque, heap]),
 
         // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
-        ours("Concurrency", ["LinuxSystem", deque]),
+        ours("Concurrency", ["FairShare", "LinuxSystem", deque]),
         ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkCore", "PEMText"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
         ours("TOMLReading", ["NodePlan", toml]),
-        ours("HTTPTransfer", ["CCurl", "LinuxSystem", "PEMText", deque]),
+        ours("HTTPTransfer", ["CCurl", "FairShare", "LinuxSystem", "PEMText", deque]),
         ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
         ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
@@ -186,8 +187,8 @@ let package = Package(
         ours(
             "AgentTelemetry",
             [
-                "ChunkCore", "ControlAPI", "FetchScheduling", "HTTPServing", "LinuxSystem", "RegistryClient",
-                "Telemetry",
+                "ChunkCore", "ControlAPI", "FetchScheduling", "HTTPServing", "HTTPTransfer", "LinuxSystem",
+                "RegistryClient", "Telemetry",
             ]),
         ours(
             "PeerNetwork",
@@ -232,6 +233,7 @@ let package = Package(
             "Images",
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "FairShare",
                 "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
                 "Gossip", "OCISpec", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
             ]),
@@ -350,6 +352,7 @@ let package = Package(
                 "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
             ]),
         tests("ChunkCoreTests", ["ChunkCore", "TestSupport"]),
+        tests("FairShareTests", ["FairShare"]),
         tests("FetchSchedulingTests", ["ChunkCore", "FetchScheduling", "Gossip"]),
         tests(
             "ClusterSimulatorTests",

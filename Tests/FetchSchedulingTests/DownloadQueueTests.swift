@@ -31,7 +31,9 @@ struct DownloadQueueTests {
         func pull() { for number in 0..<20 { queue.add(Self.download(number, .demand, origin: number)) } }
         let surplus = try #require(Digest(hex: String(repeating: "f", count: 64)))
         if !isMirrorFirst { pull() }
-        let begun: [Digest] = ([Self.layers[0]] + Self.layers + [surplus]).filter { queue.beginMirroring($0) }
+        let begun: [Digest] = ([Self.layers[0]] + Self.layers + [surplus]).filter {
+            queue.beginMirroring($0, of: "\($0.hex)/app")
+        }
         if isMirrorFirst { pull() }
         #expect(begun == Self.layers && queue.running.count == 16 && queue.delaysPreheating)
         for blob in begun { queue.endMirroring(blob) }
@@ -42,7 +44,7 @@ struct DownloadQueueTests {
         var queue = DownloadQueue()
         for number in 0..<16 { queue.add(Self.download(number, .demand, origin: number)) }
         let priorities: [DownloadPriority] = [.preheat, .prefetch, .demand, .demand]
-        for (number, priority) in zip(16..., priorities) { queue.add(Self.download(number, priority)) }
+        for (number, priority) in zip(16..., priorities) { queue.add(Self.download(number, priority, origin: number)) }
         for (ended, next) in [18, 19, 17, 16].enumerated() {
             queue.remove(Self.layers[ended])
             #expect(queue.running.last?.layer == Self.layers[next])
@@ -94,7 +96,7 @@ struct DownloadQueueTests {
             let blob = Self.layers[random(Self.layers.count)]
             let before: [Digest] = queue.running.map(\.layer)
             if random(3) == 0 {
-                let isBegun: Bool = queue.beginMirroring(blob)
+                let isBegun: Bool = queue.beginMirroring(blob, of: "\(blob.hex)/app")
                 #expect(isBegun != mirrored.contains(blob), "the mirror is refused only a second download of a blob")
                 mirrored.insert(blob)
             } else if mirrored.remove(blob) != nil {
@@ -107,8 +109,10 @@ struct DownloadQueueTests {
             started = writers
             let awaited = queue.running.filter(isAwaited)
             for download in queue.waiting where isAwaited(download) {
-                #expect(awaited.count >= (download.isFile ? 2 : 6))
-                #expect(download.isFile || awaited.count(where: { !$0.isFile }) >= 4)
+                // The last slot is kept for a repository that has none.
+                let kept: Int = awaited.contains { $0.repository == download.repository } ? 1 : 0
+                #expect(awaited.count + kept >= (download.isFile ? 2 : 6))
+                #expect(download.isFile || awaited.count(where: { !$0.isFile }) + kept >= 4 || awaited.count >= 8)
             }
         }
         while let download = queue.running.first { end(download.layer) }

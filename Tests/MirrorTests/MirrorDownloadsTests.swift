@@ -17,7 +17,7 @@ import Testing
     init() throws {
         rig = try BlobCacheTests.Rig()
         cache = try rig.open(quota: 1 << 20)
-        downloads = MirrorDownloads(cache) { _ in {} }
+        downloads = MirrorDownloads(cache) { _, _ in {} }
         blob = Descriptor(mediaType: "", digest: SHA256.hash(bytes), size: UInt64(bytes.count))
     }
 
@@ -75,10 +75,12 @@ import Testing
 
     @Test func aDownloadNeedsASlotAndFreesItAfterAFailure() async throws {
         #expect(throws: MirrorDownloads.Refusal.self) {
-            try MirrorDownloads(cache) { _ in nil }.join(blob, of: "app") { _ in throw MirrorDownload.Failure.registry }
+            try MirrorDownloads(cache) { _, _ in nil }.join(blob, of: "app") { _ in
+                throw MirrorDownload.Failure.registry
+            }
         }
         let freed = Monitor(0)
-        let downloads = MirrorDownloads(cache) { _ in { freed.withLock { $0 += 1 } } }
+        let downloads = MirrorDownloads(cache) { _, _ in { freed.withLock { $0 += 1 } } }
         let running = try downloads.join(blob, of: "app") { _ in throw MirrorDownload.Failure.registry }
         await #expect(throws: MirrorDownload.Failure.registry) {
             try await running.bytes(from: 0, within: .seconds(60))

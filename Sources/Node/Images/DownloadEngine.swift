@@ -55,8 +55,9 @@ final class DownloadEngine: Sendable {
     }
 
     /// Takes a slot for a download of the mirror, without waiting. Returns the call that frees it; nil if there is none.
-    func mirrorSlot(for blob: Digest) -> (@Sendable () -> Void)? {
-        guard state.withLock({ $0.beginMirroring(blob) }) else { return nil }
+    /// - Parameter repository: the full name, with the registry.
+    func mirrorSlot(for blob: Digest, of repository: String) -> (@Sendable () -> Void)? {
+        guard state.withLock({ $0.beginMirroring(blob, of: repository) }) else { return nil }
         return { self.update { $0.endMirroring(blob) } }
     }
 

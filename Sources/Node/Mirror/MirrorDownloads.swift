@@ -13,7 +13,7 @@ import Synchronization
 import Telemetry
 
 /// Asks the node's `DownloadQueue` for a slot. Returns the call that frees it; nil if the download is refused.
-typealias MirrorSlots = @Sendable (_ blob: Digest) -> (@Sendable () -> Void)?
+typealias MirrorSlots = @Sendable (_ blob: Digest, _ repository: String) -> (@Sendable () -> Void)?
 
 /// The blobs that are being downloaded, each only once, and those that have just failed. Thread-safe.
 final class MirrorDownloads: Sendable {
@@ -129,7 +129,7 @@ final class MirrorDownloads: Sendable {
             // A download commits its blob before it ends, so one of the two checks finds it.
             if !replacesCached, cache.has(blob.digest, size: blob.size) { throw .cached }
             if let until = failures[blob.digest], .now < until { throw .outcome(.failed) }
-            guard let freeSlot = slots(blob.digest) else { throw .outcome(.busy) }
+            guard let freeSlot = slots(blob.digest, repository) else { throw .outcome(.busy) }
             let download: MirrorDownload = MirrorDownload(blob, repository: repository)
             let (flight, _) = flights.begin(download) { [self] in
                 defer {

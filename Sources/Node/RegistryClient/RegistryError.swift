@@ -42,6 +42,8 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     /// Whether the error may pass by itself. True when a login is refused that was accepted before: it will be valid
     /// again soon, or will be replaced.
     package var mayPass = false
+    /// Whether `SilenceWatch` has ended the request, because its repository sent nothing.
+    package var isSilence = false
     /// The time after which the registry wishes to be asked again.
     package var retryAfter: Duration?
     /// What the operator should do, if that follows from the configuration rather than from `code`.

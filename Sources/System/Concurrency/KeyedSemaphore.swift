@@ -1,7 +1,8 @@
+import FairShare
 import Synchronization
 
-/// Lets a limited number of tasks run at once, and fewer for each registry, so that a slow one does not stop the others.
-/// All others wait.
+/// Lets a limited number of tasks run at once, and fewer for each key, such as a repository. All others wait. The keys
+/// share the total by `FairShare`, unless `each` allows one key all of it.
 package final class KeyedSemaphore: Sendable {
     private let taken = Mutex<[String: Int]>([:])
     private let (each, all): (Int, Int)
@@ -12,7 +13,9 @@ package final class KeyedSemaphore: Sendable {
     package func run<Value: Sendable>(_ registry: String, _ body: () async throws -> Value) async throws -> Value {
         let isMine = await news.wait {
             taken.withLock { taken in
-                guard taken[registry] ?? 0 < each, taken.values.reduce(0, +) < all else { return false }
+                let held: Int = taken[registry] ?? 0
+                let free: Int = all - taken.values.reduce(0, +)
+                guard held < each, FairShare.admits(holding: each < all ? held : 0, free: free) else { return false }
                 taken[registry, default: 0] += 1
                 return true
             }

@@ -1,10 +1,11 @@
 import DequeModule
+import FairShare
 
-/// Decides which exchanges may start. At most a fixed number run at once per origin and priority; the rest wait in
-/// order.
+/// Decides which exchanges may start. Each origin has a pool of connections per priority, so on-demand exchanges never
+/// wait for others. Requesters share a pool by `FairShare`, and the exchanges of one requester start in order.
 ///
-/// The priorities of an origin have separate budgets, so on-demand exchanges never wait for others. Pure
-/// value; `TransferDispatcher` owns it. Work per call is O(1), except for `remove`, which is O(waiting in the lane).
+/// Pure value; `TransferDispatcher` owns it. Work per call is O(requesters in the lane), except for `remove`, which is
+/// O(waiting in the lane).
 package struct ConnectionBudget {
     /// One origin at one priority.
     package struct Lane: Hashable, Sendable {
@@ -19,7 +20,10 @@ package struct ConnectionBudget {
 
     private struct State {
         var active = 0
-        var waiting: Deque<UInt64> = []
+        /// The running exchanges of each requester.
+        var held: [String: Int] = [:]
+        /// No queue is empty. One that is served moves to the end, so requesters with equal shares take turns.
+        var waiting: [(requester: String, ids: Deque<UInt64>)] = []
 
         var isIdle: Bool { active == 0 && waiting.isEmpty }
     }
@@ -34,10 +38,14 @@ package struct ConnectionBudget {
     /// True when no exchange runs or waits.
     var isIdle: Bool { lanes.isEmpty }
 
-    /// Puts an id at the end of its lane; false when `maxQueued` ids wait already.
-    package mutating func enqueue(_ id: UInt64, _ lane: Lane) -> Bool {
+    /// Puts an id at the end of its requester's queue; false when `maxQueued` ids wait already.
+    package mutating func enqueue(_ id: UInt64, _ lane: Lane, for requester: String = "") -> Bool {
         guard waitingCount < limits.maxQueued else { return false }
-        lanes[lane, default: State()].waiting.append(id)
+        if let position: Int = lanes[lane]?.waiting.firstIndex(where: { $0.requester == requester }) {
+            lanes[lane]?.waiting[position].ids.append(id)
+        } else {
+            lanes[lane, default: State()].waiting.append((requester, [id]))
+        }
         waitingCount += 1
         return true
     }
@@ -45,29 +53,37 @@ package struct ConnectionBudget {
     /// Takes the next id of a lane that may start now, and counts it as running; nil when none waits or the budget is
     /// used up.
     package mutating func start(_ lane: Lane) -> UInt64? {
-        guard var state = lanes[lane], state.active < limits.budget(lane.priority), let id = state.waiting.popFirst()
-        else {
-            return nil
-        }
+        guard var state = lanes[lane] else { return nil }
+        let shares: [Int] = state.waiting.map { state.held[$0.requester] ?? 0 }
+        // A requester may take half of the pool, which is its budget.
+        let free: Int = 2 * limits.budget(lane.priority) - state.active
+        guard let least: Int = shares.min(), FairShare.admits(holding: least, free: free),
+            let position: Int = shares.firstIndex(of: least)
+        else { return nil }
+        var queue = state.waiting.remove(at: position)
+        let id: UInt64 = queue.ids.removeFirst()
+        if !queue.ids.isEmpty { state.waiting.append(queue) }
+        state.held[queue.requester] = least + 1
         state.active += 1
         waitingCount -= 1
         lanes[lane] = state
         return id
     }
 
-    /// A running exchange of the lane has ended.
-    package mutating func finish(_ lane: Lane) {
-        guard var state = lanes[lane], state.active > 0 else { return }
+    /// A running exchange of the lane has ended. More than one may be able to start then.
+    package mutating func finish(_ lane: Lane, for requester: String = "") {
+        guard var state = lanes[lane], let held: Int = state.held[requester] else { return }
+        state.held[requester] = held > 1 ? held - 1 : nil
         state.active -= 1
         lanes[lane] = state.isIdle ? nil : state
     }
 
     /// Takes a waiting id out; false when it does not wait (it runs, or has ended).
     package mutating func remove(_ id: UInt64, _ lane: Lane) -> Bool {
-        guard var state = lanes[lane], let index = state.waiting.firstIndex(of: id) else {
-            return false
-        }
-        state.waiting.remove(at: index)
+        guard var state = lanes[lane], let position: Int = state.waiting.firstIndex(where: { $0.ids.contains(id) })
+        else { return false }
+        state.waiting[position].ids.removeAll { $0 == id }
+        if state.waiting[position].ids.isEmpty { state.waiting.remove(at: position) }
         waitingCount -= 1
         lanes[lane] = state.isIdle ? nil : state
         return true

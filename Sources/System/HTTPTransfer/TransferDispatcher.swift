@@ -17,7 +17,8 @@ final class TransferDispatcher: Sendable {
         var placement: ThreadPlacement
         var mailboxes: [Int: Mailbox] = [:]
         var waiting: [UInt64: (submission: Submission, timeout: Task<Void, any Error>)] = [:]
-        var running: [UInt64: (lane: ConnectionBudget.Lane, location: ThreadPlacement.Location)] = [:]
+        var running: [UInt64: (lane: ConnectionBudget.Lane, requester: String, location: ThreadPlacement.Location)] =
+            [:]
         var isStopped: Bool = false
     }
 
@@ -45,14 +46,15 @@ final class TransferDispatcher: Sendable {
             guard state.waiting[submission.id] == nil, state.running[submission.id] == nil else {
                 return TransferError(.invalidRequest, "this control already has an exchange")
             }
-            guard state.budget.enqueue(submission.id, submission.lane) else {
+            guard state.budget.enqueue(submission.id, submission.lane, for: submission.request.requester) else {
                 return TransferError(.tooManyRequests, "\(setup.limits.maxQueued) requests are already queued")
             }
-            // A lane has room only while nothing else waits in it.
+            // No exchange that waited before may start now, so only this one can.
             if state.budget.start(submission.lane) != nil {
                 place(submission, &state)
             } else {
                 state.waiting[submission.id] = (submission, timeout(of: submission))
+                submission.request.onQueued?(true)
             }
             return nil
         }
@@ -87,14 +89,14 @@ final class TransferDispatcher: Sendable {
     /// caller may then use the id again.
     func noteEnded(_ id: UInt64) {
         state.withLock { state in
-            guard let (lane, ended) = state.running.removeValue(forKey: id) else { return }
-            state.budget.finish(lane)
+            guard let (lane, requester, ended) = state.running.removeValue(forKey: id) else { return }
+            state.budget.finish(lane, for: requester)
             state.placement.end(ended)
-            guard let next = state.budget.start(lane), let waiting = state.waiting.removeValue(forKey: next) else {
-                return
+            while let next = state.budget.start(lane), let waiting = state.waiting.removeValue(forKey: next) {
+                waiting.timeout.cancel()
+                waiting.submission.request.onQueued?(false)
+                place(waiting.submission, &state)
             }
-            waiting.timeout.cancel()
-            place(waiting.submission, &state)
         }
     }
 
@@ -119,7 +121,7 @@ final class TransferDispatcher: Sendable {
             return started != nil
         }
         if let started { state.mailboxes[location.thread] = started }
-        state.running[submission.id] = (submission.lane, location)
+        state.running[submission.id] = (submission.lane, submission.request.requester, location)
         post(.submit(submission), for: submission.id, state)
     }
 
@@ -131,6 +133,7 @@ final class TransferDispatcher: Sendable {
         guard let (submission, timeout) = state.waiting.removeValue(forKey: id) else { return nil }
         _ = state.budget.remove(id, submission.lane)
         timeout.cancel()
+        submission.request.onQueued?(false)
         return submission
     }
 

@@ -61,7 +61,8 @@ package struct TransferError: Error, Sendable, CustomStringConvertible {
 
 /// Limits of one transfer client.
 package struct TransferLimits: Sendable, Equatable {
-    /// Concurrent exchanges per origin, by priority. Each is one HTTP/1.1 connection.
+    /// Concurrent exchanges of one requester per origin, by priority. Each is one HTTP/1.1 connection. All requesters
+    /// together have twice as many.
     package var onDemandPerOrigin: Int
     package var prefetchPerOrigin: Int
     package var bulkPerOrigin: Int

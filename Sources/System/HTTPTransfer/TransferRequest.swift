@@ -30,6 +30,11 @@ package struct TransferRequest: Sendable {
     /// Sent as `Range: bytes=FIRST-LAST`; an empty range is a programmer error and traps.
     package var range: Range<UInt64>?
     package var priority: TransferPriority
+    /// Whose share of the origin's connections it uses, such as a repository's.
+    package var requester: String = ""
+    /// Gets true when the exchange has to wait for a connection, and false when that wait ends. It must not block or use
+    /// the client.
+    package var onQueued: (@Sendable (_ isQueued: Bool) -> Void)?
     package var security: TransferSecurity
     /// The proxy's URL; nil connects directly. `ProxySettings.proxy(for:…)` applies NO_PROXY.
     package var proxy: String?

@@ -1,7 +1,9 @@
 import ChunkCore
+import FairShare
 
 /// Decides which full downloads of layers and model files run, and at which priority. A running download has a slot,
-/// which stands for one of the gate's drafts. The mirror writes to its own cache, so it has separate slots. Pure value.
+/// which stands for one of the gate's drafts. The mirror writes to its own cache, so it has separate slots.
+/// Repositories share both kinds of slots by `FairShare`. Pure value.
 package struct DownloadQueue: Sendable {
     package struct Download: Sendable {
         /// Its name in the gate.
@@ -39,8 +41,6 @@ package struct DownloadQueue: Sendable {
     private static let unreservedSlots: Int = 12
     /// This leaves two of the unreserved slots to the files that pods wait for.
     private static let backgroundSlots: Int = 10
-    /// A slow origin must not stop the others.
-    private static let slotsPerOrigin: (reserved: Int, unreserved: Int) = (12, 8)
     /// Eight pulls need 24, since containerd fetches three layers of each at a time. The rest is for peers.
     private static let mirrorSlots: Int = 64
 
@@ -49,8 +49,8 @@ package struct DownloadQueue: Sendable {
     package private(set) var waiting: [Download] = []
     /// By layer: the priority of each pull that needs it.
     private var waiters: [Digest: [DownloadPriority]] = [:]
-    /// The blobs that the mirror is downloading. A pod waits for each, on this node or on a peer.
-    private var mirrored: Set<Digest> = []
+    /// The repository of each blob that the mirror is downloading. A pod waits for each, on this node or on a peer.
+    private var mirrored: [Digest: String] = [:]
 
     package init() {}
 
@@ -93,12 +93,19 @@ package struct DownloadQueue: Sendable {
 
     /// Starts a download of the mirror, or refuses it. It is never queued: a pull that has a slot may be waiting for it,
     /// and after a refusal containerd uses the registry.
-    package mutating func beginMirroring(_ blob: Digest) -> Bool {
-        mirrored.count < Self.mirrorSlots && mirrored.insert(blob).inserted
+    /// - Parameter repository: the full name, with the registry.
+    package mutating func beginMirroring(_ blob: Digest, of repository: String) -> Bool {
+        guard mirrored[blob] == nil,
+            FairShare.next(of: [repository], running: Array(mirrored.values), slots: Self.mirrorSlots) != nil
+        else { return false }
+        mirrored[blob] = repository
+        return true
     }
 
     package mutating func endMirroring(_ blob: Digest) {
-        guard mirrored.remove(blob) != nil else { preconditionFailure("a download of the mirror ends twice") }
+        guard mirrored.removeValue(forKey: blob) != nil else {
+            preconditionFailure("a download of the mirror ends twice")
+        }
     }
 
     // MARK: - Queries
@@ -135,25 +142,37 @@ package struct DownloadQueue: Sendable {
 
     private mutating func dispatch() {
         for level in DownloadPriority.allCases.reversed() {
-            while let next: Int = waiting.firstIndex(where: { priority(of: $0) == level && hasSlot(for: $0) }) {
-                running.append(waiting.remove(at: next))
-            }
+            while let next: Int = next(at: level) { running.append(waiting.remove(at: next)) }
         }
         precondition(running.count <= Self.slots, "more downloads than drafts")
         precondition(running.count(where: \.isFile) <= Self.unreservedSlots, "files have taken reserved slots")
         precondition(waiting.isEmpty || !running.isEmpty, "downloads wait for nothing")
     }
 
-    private func hasSlot(for download: Download) -> Bool {
-        guard running.count < Self.slots else { return false }
-        let isBackground: Bool = priority(of: download).isBackground
-        let ofOrigin: Int = running.count {
-            $0.sharesOrigin(with: download) && priority(of: $0).isBackground == isBackground
+    /// The position of the waiting download that starts next: the oldest of those whose repository has the fewest slots.
+    private func next(at level: DownloadPriority) -> Int? {
+        // Background work does not count against the share of the downloads that pods wait for, nor the reverse.
+        let rivals: [Download] = running.filter { priority(of: $0).isBackground == level.isBackground }
+        let admitted: [(position: Int, held: Int)] = waiting.enumerated().compactMap { position, download in
+            guard priority(of: download) == level else { return nil }
+            let held: Int = rivals.count { $0.repository == download.repository }
+            let isServed: Bool = held > 0 || rivals.contains { $0.sharesOrigin(with: download) }
+            guard FairShare.admits(holding: held, free: Self.slots - rivals.count),
+                FairShare.admits(holding: 0, free: freeSlots(for: download, at: level), originHasSlot: isServed)
+            else { return nil }
+            return (position, held)
         }
-        if !isBackground, !download.isFile { return ofOrigin < Self.slotsPerOrigin.reserved }
+        return admitted.min { $0.held < $1.held }?.position
+    }
+
+    /// The free slots that a download of this kind may use.
+    private func freeSlots(for download: Download, at level: DownloadPriority) -> Int {
+        var free: Int = Self.slots - running.count
         // A raised download still counts as background work here, since its waiter may leave.
-        if isBackground, running.count(where: \.priority.isBackground) >= Self.backgroundSlots { return false }
-        let unreserved: Int = running.count { $0.isFile || $0.priority.isBackground }
-        return ofOrigin < Self.slotsPerOrigin.unreserved && unreserved < Self.unreservedSlots
+        if level.isBackground { free = min(free, Self.backgroundSlots - running.count(where: \.priority.isBackground)) }
+        if level.isBackground || download.isFile {
+            free = min(free, Self.unreservedSlots - running.count { $0.isFile || $0.priority.isBackground })
+        }
+        return free
     }
 }

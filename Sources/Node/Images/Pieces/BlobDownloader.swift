@@ -60,7 +60,9 @@ package struct BlobDownloader: Sendable {
     private let extraPieces = SharedAllowance(16)
 
     /// Takes a slot without waiting. Returns the call that frees it; nil if there is none.
-    package func slot(for blob: Digest) -> (@Sendable () -> Void)? { engine.mirrorSlot(for: blob) }
+    package func slot(for blob: Digest, of repository: String) -> (@Sendable () -> Void)? {
+        engine.mirrorSlot(for: blob, of: repository)
+    }
 
     package func offerToPulls(_ blobs: (any LocalBlobs)?) { engine.localBlobs.withLock { $0 = blobs } }
 

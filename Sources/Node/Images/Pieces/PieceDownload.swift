@@ -155,7 +155,7 @@ struct PieceDownload: Sendable {
                 // An outage at the very start of a pull is reported at once.
                 let hasBegun: Bool = number > 0 || source.hasBegun.withLock { $0 }
                 // containerd takes such a pull over, and applies its own timeout.
-                if error.message == source.fetcher.silence?.error(source.origin.name).message { throw error }
+                if error.isSilence { throw error }
                 let isRefusedByCDN: Bool = error.mayPass && source.origin.isHub
                 guard error.code == .rateLimited || hasBegun && (error.isOutage || isRefusedByCDN),
                     .now + pause <= end

@@ -2,6 +2,7 @@ import Catalogue
 import ChunkCore
 import Cluster
 import Concurrency
+import FairShare
 import Fetching
 import Foundation
 import Glibc
@@ -55,7 +56,8 @@ final class HeldImages {
     static let lifetime: Duration = HolderContact.renewal * 3
     private static let maxSources: Int = 4
     private static let traceAttempts: Int = 5
-    private static let opensAtOnce: Int = 4
+    /// Shared by `FairShare`, so one repository has four.
+    private static let opensAtOnce: Int = 8
     private static let openTimeout: Duration = .seconds(300)
     /// The delays while an index may be under way, for `indexAttempts`, and after any other failure.
     private static let indexBackoff = Backoff(first: .seconds(1), limit: .seconds(10))
@@ -72,7 +74,7 @@ final class HeldImages {
     private var saved = Ledger()
     private var hasRoom: Bool = false
     private var opening: [Digest: [BlobKey]] = [:]
-    private var running: [Digest: Task<Void, Never>] = [:]
+    private var running: [Digest: (repository: String, task: Task<Void, Never>)] = [:]
     private var opener: ImageOpener { access.opener }
     private var table: ImageTable { opener.table }
     private var visibility: ImageVisibility? { opener.dependencies.registry.visibility }
@@ -193,10 +195,12 @@ final class HeldImages {
             else { return false }
             return entry.obstacle == nil ? entry.trace != nil : hasRoom || table.states[image] != nil
         }
-        for (image, entry) in due.sorted(by: { $0.value.retryAt < $1.value.retryAt }).prefix(
-            Self.opensAtOnce - running.count)
+        var waiting: [(key: Digest, value: Entry)] = due.sorted { $0.value.retryAt < $1.value.retryAt }
+        while let next: Int = FairShare.next(
+            of: waiting.map(\.value.repository), running: running.values.map(\.repository), slots: Self.opensAtOnce)
         {
-            running[image] = Task {
+            let (image, entry): (Digest, Entry) = waiting.remove(at: next)
+            let task = Task {
                 if entry.obstacle != nil { await open(entry) }
                 await copyTrace(of: image)
                 running[image] = nil
@@ -204,12 +208,13 @@ final class HeldImages {
                 if !Task.isCancelled, table.isComplete { beginAttempts() }
                 changes.wake()
             }
+            running[image] = (entry.repository, task)
         }
     }
 
     func stop() async {
-        for task in running.values { task.cancel() }
-        for task in running.values { await task.value }
+        for attempt in running.values { attempt.task.cancel() }
+        for attempt in running.values { await attempt.task.value }
         await save()
     }
 

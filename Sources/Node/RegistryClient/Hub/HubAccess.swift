@@ -29,7 +29,7 @@ final class HubState: Sendable {
     /// The same for the ranges that are relayed to them.
     let streams = KeyedSemaphore(each: 16, all: 32)
     /// The same for the few bytes that keep them waiting, which must not queue behind slow ranges.
-    let samples = KeyedSemaphore(each: 16, all: 16)
+    let samples = KeyedSemaphore(each: 16, all: 32)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let semaphore = KeyedSemaphore(each: 1, all: 4)
     let lent = LentTokens()

@@ -5,8 +5,8 @@ import Synchronization
 /// since on a slow link it may be waiting behind others. Copies share their observations. Thread-safe.
 package struct SilenceWatch: Sendable {
     private final class Table: Sendable {
-        /// By repository: the open requests, and the time of the last byte or else of the first request.
-        let entries: Mutex<[String: (requests: Int, quietSince: ContinuousClock.Instant)]> = Mutex([:])
+        /// By repository: the open requests, and the time since the last byte or else since the first request.
+        let entries: Mutex<[String: (requests: Int, clock: SilenceClock)]> = Mutex([:])
     }
 
     /// Passes bytes on, and notes their arrival.
@@ -16,7 +16,7 @@ package struct SilenceWatch: Sendable {
         let repository: String
 
         func writeAll(_ bytes: UnsafeRawBufferPointer, at offset: UInt64) throws(SystemError) {
-            watch?.table.entries.withLock { $0[repository]?.quietSince = .now }
+            watch?.table.entries.withLock { $0[repository]?.clock }?.restart()
             try base.writeAll(bytes, at: offset)
         }
     }
@@ -33,30 +33,34 @@ package struct SilenceWatch: Sendable {
     }
 
     package func isSilent(_ repository: String) -> Bool {
-        table.entries.withLock { $0[repository].map { .now - $0.quietSince >= limit } ?? false }
-    }
-
-    /// The error of a request that was ended.
-    package func error(_ repository: String) -> RegistryError {
-        RegistryError(.unreachable, "\(repository) has sent nothing of a layer for \(limit)")
+        table.entries.withLock { $0[repository]?.clock }.map { $0.elapsed >= limit } ?? false
     }
 
     func run(_ request: @escaping @Sendable () async throws -> Void, to repository: String) async throws {
-        table.entries.withLock { $0[repository, default: (0, .now)].requests += 1 }
+        let clock: SilenceClock = table.entries.withLock { entries in
+            let entry = entries[repository] ?? (requests: 0, clock: SilenceClock())
+            entries[repository] = (entry.requests + 1, entry.clock)
+            return entry.clock
+        }
+        let timed: @Sendable () async throws -> Void = {
+            try await SilenceClock.$current.withValue(clock) { try await request() }
+        }
         defer {
             table.entries.withLock { entries in
                 entries[repository]?.requests -= 1
                 if entries[repository]?.requests == 0 { entries[repository] = nil }
             }
         }
-        guard endsRequests else { return try await request() }
+        guard endsRequests else { return try await timed() }
         // Another download may have hung for minutes, and this request deserves its own time.
         let earliest: ContinuousClock.Instant = .now + limit
         try await withThrowingTaskGroup(of: Void.self) { group in
-            group.addTask(operation: request)
+            group.addTask(operation: timed)
             group.addTask {
                 repeat { try await Task.sleep(for: clockStep) } while .now < earliest || !isSilent(repository)
-                throw error(repository)
+                var error = RegistryError(.unreachable, "\(repository) has sent nothing of a layer for \(limit)")
+                error.isSilence = true
+                throw error
             }
             defer { group.cancelAll() }
             try await group.next()

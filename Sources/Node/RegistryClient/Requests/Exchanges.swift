@@ -319,6 +319,11 @@ extension RegistryClient {
             proxy: configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port),
             timeouts: timeouts, addressPolicy: addressPolicy(chain, from: call.endpoint), bufferSize: call.bufferSize)
         request.usesNewConnection = call.usesNewConnection
+        request.requester = call.imageName ?? ""
+        let silence: SilenceClock? = SilenceClock.current
+        if let silence { request.onQueued = { silence.note(queued: $0 ? 1 : -1) } }
+        silence?.note(exchanges: 1)
+        defer { silence?.note(exchanges: -1) }
         let filtered = TransferSink(
             head: { head in
                 switch head.status {
