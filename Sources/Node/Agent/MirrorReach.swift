@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ControlAPI
 import HTTPTransfer
 import RegistryClient
@@ -20,18 +21,11 @@ enum MirrorReach {
         return registry
     }
 
-    /// A warning for each host on the metrics page that has failed and never responded. That includes token servers and
-    /// blob stores, and registries that no setting names.
-    static func checks(metrics: String) -> [DoctorCheck] {
-        var results: [Substring: Set<String>] = [:]
-        for line in metrics.split(separator: "\n") where line.hasPrefix("chunkd_registry_requests_total{") {
-            // The labels are host, operation and result.
-            let parts: [Substring] = line.split(separator: "\"")
-            if parts.count == 7 { results[parts[1], default: []].insert(String(parts[5])) }
-        }
-        return results.sorted { $0.key < $1.key }.compactMap { host, results in
-            guard results.allSatisfy({ TransferError.Code(rawValue: $0) != nil }),
-                let failure = failures.first(where: { results.contains($0.rawValue) })
+    /// A warning for each host that has failed and never responded. That includes token servers and blob stores, and
+    /// registries that no setting names.
+    static func checks(of hosts: [String: AgentMetrics.HostContact]) -> [DoctorCheck] {
+        hosts.sorted { $0.key < $1.key }.compactMap { host, contact in
+            guard contact.responses == 0, let failure = failures.first(where: { contact.failures[$0] != nil })
             else { return nil }
             return DoctorCheck(
                 name: "offload", status: .warn,

@@ -1,6 +1,7 @@
 import ChunkCore
 import ControlAPI
 import FetchScheduling
+import HTTPTransfer
 import RegistryClient
 import Synchronization
 import Telemetry
@@ -187,16 +188,23 @@ package final class AgentMetrics: Sendable {
         ProcessMetrics.declare(in: registry)
     }
 
+    /// How the requests to one host have ended: a registry, a token server or a blob store.
+    package struct HostContact: Sendable {
+        package var responses: UInt64 = 0
+        package var failures: [TransferError.Code: UInt64] = [:]
+    }
+
     private struct Seen {
         var sources: Set<String> = []
         var reasons: [String: UInt64] = [:]
         /// Number of errors per source.
         var errors: [String: UInt64] = [:]
+        var hosts: [String: HostContact] = [:]
     }
     private let seen = Mutex(Seen())
     private let gateSeen = Mutex<[GateProtocol.Counter: UInt64]>([:])
 
-    /// Limit of sources and of reasons kept for `chunkctl stat`. Further ones are counted in the metrics only.
+    /// Limit of sources, of reasons and of hosts kept for chunkctl. Further ones are counted in the metrics only.
     private static let maxSeen = 64
 
     private func note(source: String) {
@@ -257,11 +265,27 @@ package final class AgentMetrics: Sendable {
         seen.withLock { $0.reasons }.sorted { $0.key < $1.key }.map { ReasonCount(reason: $0.key, count: $0.value) }
     }
 
+    /// By `HOST[:PORT]`.
+    package var hosts: [String: HostContact] { seen.withLock { $0.hosts } }
+
+    /// - Parameter failure: nil if the host has responded.
+    private func noteContact(with host: String, failure: TransferError.Code?) {
+        seen.withLock { seen in
+            guard seen.hosts[host] != nil || seen.hosts.count < Self.maxSeen else { return }
+            if let failure {
+                seen.hosts[host, default: HostContact()].failures[failure, default: 0] += 1
+            } else {
+                seen.hosts[host, default: HostContact()].responses += 1
+            }
+        }
+    }
+
     /// Counts an event of the registry client.
     @Sendable package func observe(_ event: RegistryEvent) {
         switch event {
         case .exchange(let host, let operation, let result, _, _):
             registryRequests[host, operation.rawValue, result].increment()
+            noteContact(with: host, failure: TransferError.Code(rawValue: result))
         case .retry(let host, let reason, _): registryRetries[host, reason].increment()
         case .circuit(let host, let isOpen): if isOpen { noteFetchError("registry/\(host)", "circuit_open") }
         case .rangeIgnored(let host): noteFetchError("registry/\(host)", "range_ignored")

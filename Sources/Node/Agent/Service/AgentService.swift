@@ -198,8 +198,7 @@ package final class AgentService: ControlService {
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
-        let reach: [DoctorCheck] =
-            node.gate.isAbsent ? MirrorReach.checks(metrics: node.metrics.registry.exposition()) : []
+        let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) : []
         return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub + reach)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }

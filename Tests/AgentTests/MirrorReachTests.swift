@@ -1,0 +1,22 @@
+import AgentTelemetry
+import ControlAPI
+import HTTPTransfer
+import RegistryClient
+import Testing
+
+@testable import Agent
+
+@Suite struct MirrorReachTests {
+    @Test func onlyAHostThatHasNeverRespondedIsReported() {
+        let metrics = AgentMetrics()
+        let results: [(host: String, result: String)] = [
+            ("blocked", TransferError.Code.connectTimeout.rawValue), ("left", TransferError.Code.cancelled.rawValue),
+            ("flaky", TransferError.Code.connect.rawValue), ("flaky", "unauthorized"),
+        ]
+        for (host, result) in results {
+            metrics.observe(.exchange(host: host, operation: .manifest, result: result, bytes: 0, elapsed: .zero))
+        }
+        let found: [String] = MirrorReach.checks(of: metrics.hosts).map(\.found)
+        #expect(found.count == 1 && found[0].hasPrefix("the agent cannot reach blocked (connect_timeout)"))
+    }
+}
