@@ -41,16 +41,25 @@ package struct ImageOpener {
         let admission: ImageAccess.Admission = try await access.admit(
             manifest, isForContainers: name != nil && hydrator.requestedForContainers.contains(manifest.digest))
         return try await space.keepingLayers(of: manifest) {
-            // A model can take an hour, and a request that waited for its lock would show no progress.
-            let manifest: ResolvedManifest = manifest.isModel ? try await pull(manifest, progress: progress) : manifest
-            return try await exclusively(manifest) {
-                do { return try await pullAndOpen(manifest, admission, name: name, mount: mount, progress) } catch
-                    where Self.hasLostLayer(manifest, error)
-                {
-                    return try await pullAndOpen(
-                        await resolver.loader.located(manifest), admission, name: name, mount: mount, progress)
-                }
+            let pulled: ResolvedManifest = try await download(manifest, progress)
+            do { return try await openDownloaded(pulled, admission, name: name, mount: mount, progress) } catch
+                where Self.hasLostLayer(pulled, error)
+            {
+                let again: ResolvedManifest = try await download(await resolver.loader.located(pulled), progress)
+                return try await openDownloaded(again, admission, name: name, mount: mount, progress)
             }
+        }
+    }
+
+    /// Gets the missing layers without the image's lock, which its readers need after a reload of the gate, and pods for
+    /// their pulls.
+    private func download(_ manifest: ResolvedManifest, _ progress: @escaping PullProgress) async throws
+        -> ResolvedManifest
+    {
+        if manifest.isModel { return try await pull(manifest, progress: progress) }
+        if manifest.missingLayers.isEmpty { return manifest }
+        return try await locks.holding(manifest.digest) {
+            try await pull(await recorder.withOrigins(manifest), progress: progress)
         }
     }
 
@@ -160,12 +169,15 @@ package struct ImageOpener {
         await resolver.named(try await kinds.of(manifest).pull(progress: progress))
     }
 
-    private func pullAndOpen(
+    private func openDownloaded(
         _ manifest: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool,
         _ progress: @escaping PullProgress
     ) async throws -> GateProtocol.ImageInfo {
-        let pulled: ResolvedManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
-        return try await openNow(access.authorize(pulled, admission), name: name, mount: mount)
+        try await exclusively(manifest) {
+            // No layer is missing, but the names of the blobs depend on what the node has now.
+            let named: ResolvedManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
+            return try await openNow(access.authorize(named, admission), name: name, mount: mount)
+        }
     }
 
     private func openNow(
