@@ -1,7 +1,9 @@
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Fetching
 import Glibc
+import Images
 import LinuxSystem
 import Settings
 
@@ -33,13 +35,21 @@ extension AgentRuntime {
     /// In the standby agent, whose credentials nothing renews.
     func keepCompletingImages() async {
         while (try? await Task.sleep(for: .seconds(15))) != nil {
-            let listing: ImagesReply? = await tolerating("cannot list the images") { try await service.images() }
-            for image in listing?.images ?? []
-            where image.mounted && image.blobs.contains(where: { $0.residentChunks < $0.chunks }) {
-                _ = await tolerating("cannot complete an image") {
-                    try await service.prefetch(PrefetchRequest(reference: "\(image.manifestDigest)")) { _ in }
-                }
-            }
+            await tolerating("cannot complete the mounted images") { try await completeMountedImages() }
         }
+    }
+
+    /// Fetches the rest of the layers that the gate has. A prefetch would also download those that containerd has unpacked.
+    private func completeMountedImages() async throws {
+        try await images.sync.waitUntilSynced()
+        let incomplete = try await gate.list().filter { $0.mounted && $0.residentCount < $0.chunkCount }
+        guard !incomplete.isEmpty else { return }
+        let missing: UInt64 = incomplete.flatMap(\.blobs).reduce(0) {
+            $0 + $1.rawSize - min($1.rawSize, $1.residentBytes)
+        }
+        await images.space.prepare(for: missing, isPreheat: false)
+        let keys = await images.table.keys(of: incomplete.map(\.manifest))
+        let outcome = await images.dependencies.fetchQueue.prefetch(keys) { _ in }
+        if outcome.failed > 0 { throw AgentError(.incomplete, "\(outcome.failed) chunks are missing") }
     }
 }
