@@ -81,12 +81,19 @@ extension MirrorService {
     private func leaveTag() -> ServerResponse { refuse(.other, MirrorRefusal.tag.rawValue, status: 404) }
 
     /// If the registry fails too, containerd reports one host's error. After a 404 that is the registry's, but 2.x
-    /// prefers "not found" to errors of the connection or the token. So the mirror names those itself.
+    /// prefers "not found" to errors of the connection or the token. So the mirror names those itself, and also an
+    /// outage in which `cluster.tagFallback` could have helped.
     private func refuse(tag: Reference, _ error: RegistryError, _ access: MirrorAccess) -> ServerResponse {
-        if [.notFound, .rateLimited, .serverError].contains(error.code) { return leaveTag() }
+        if [.notFound, .rateLimited].contains(error.code) { return leaveTag() }
+        let namesFallback: Bool =
+            error.isOutage && access.credential == nil
+            && dependencies.outages?.manifests.lacksFallback(for: tag) == true
+        if error.code == .serverError, !namesFallback { return leaveTag() }
         var answer: ServerResponse = refuse(.manifest, error, tag, access)
         if error.code == .unauthorized { answer.status = 401 }
-        answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)"
+        if error.code == .serverError, let status = error.status { answer.status = status }
+        let advice: String = namesFallback ? "; with cluster.tagFallback, peers resolve the tags of public images" : ""
+        answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)\(advice)"
         return answer
     }
 

@@ -56,6 +56,9 @@ package final class PublicManifests: Sendable {
 
     package var resolvesTags: Bool { tagAge > .zero }
 
+    /// Whether `cluster.tagFallback` is off, and would apply to this tag if the image is public.
+    package func lacksFallback(for tag: Reference) -> Bool { !resolvesTags && policy.sharesLayers(of: tag.name) }
+
     /// Takes over the records of 0.3.0, which took another mirror's answer for the registry's. Each is unused until its
     /// registry has confirmed it.
     package func reviewEarlierRecords(with registry: RegistryClient) async {
