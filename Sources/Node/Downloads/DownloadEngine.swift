@@ -57,9 +57,10 @@ package final class DownloadEngine: Sendable {
     }
 
     /// Takes a slot for a download of the mirror, without waiting. Returns the call that frees it; nil if there is none.
-    package func mirrorSlot(for blob: Digest) -> (@Sendable () -> Void)? {
-        guard state.withLock({ $0.beginMirroring(blob) }) else { return nil }
-        return { self.update { $0.endMirroring(blob) } }
+    /// - Parameter repository: the full name, with the registry.
+    package func mirrorSlot(for blob: Digest, of repository: String) -> (@Sendable () -> Void)? {
+        guard state.withLock({ $0.beginMirroring(blob, of: repository) }) else { return nil }
+        return { self.update { $0.endMirroring(blob, of: repository) } }
     }
 
     /// Waits until a piece may be requested, and returns the priority that its layer has then.

@@ -57,7 +57,9 @@ final class MirrorService: HTTPResponder {
 
     init(_ dependencies: Dependencies) {
         self.dependencies = dependencies
-        downloads = MirrorDownloads { [engine = dependencies.engine] in engine.mirrorSlot(for: $0.blob) }
+        downloads = MirrorDownloads { [engine = dependencies.engine] in
+            engine.mirrorSlot(for: $0.blob, of: $0.repository)
+        }
         clientSpace = ClientSpace(spools: dependencies.spools, cache: dependencies.cache)
         dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
     }

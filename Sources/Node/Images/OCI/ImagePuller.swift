@@ -29,7 +29,7 @@ struct ImagePuller {
     let earlier: EarlierBuilds
     let access: LayerAccess
     /// After an upgrade, the keys of all stored layers are derived.
-    let backgroundSemaphore = KeyedSemaphore(each: 2, all: 2)
+    let backgroundSemaphore = KeyedSemaphore(each: 2, all: 4)
 
     /// The manifest with all its layers. Those with a trusted lazy index are fetched when they are read, all others now.
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
@@ -130,7 +130,7 @@ struct ImagePuller {
     /// Shares the layers of an open image whose keys were not known, and has those indexed that have no attestation.
     func shareLayers(of manifest: ResolvedManifest) async {
         guard let copies = peers.copies, copies.keys.applies(to: manifest) else { return }
-        _ = try? await backgroundSemaphore.run("") { @Sendable in
+        _ = try? await backgroundSemaphore.run(manifest.request.reference.name) { @Sendable in
             guard await table.states[manifest.digest] != nil else { return }
             guard await copies.keys.complete(manifest, unclaimed: await unclaimed(in: manifest)) else { return }
             dependencies.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)

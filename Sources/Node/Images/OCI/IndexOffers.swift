@@ -66,7 +66,7 @@ package final class IndexOffers: Sendable {
     /// By the name of the layer's key.
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// An upgraded node offers all its layers, a few at a time.
-    private let layerSemaphore = KeyedSemaphore(each: 4, all: 4)
+    private let layerSemaphore = KeyedSemaphore(each: 4, all: 8)
     private let isStopped: Mutex<Bool> = Mutex(false)
 
     package init(indexer: IndexerClient, spools: SpoolTable, puller: LayerPuller, node: ImageDependencies) {
@@ -98,7 +98,7 @@ package final class IndexOffers: Sendable {
             layerOffers.begin(key.name) { [image = manifest.digest] in
                 try? await self.earlyOffers.running[image]?.wait()
                 try? await self.offers.running[image]?.wait()
-                try await self.layerSemaphore.run("") { await self.run(layer, key, source, copies) }
+                try await self.layerSemaphore.run(source.origin.name) { await self.run(layer, key, source, copies) }
             }
         }
     }
