@@ -6,6 +6,7 @@ ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
 PROGRAMS = '"$CHUNKD_PROGRAMS"'
 PYTEST = "scripts/pytest Tests/System"
 HISTORIES = f"{PYTEST}/histories/test_histories.py --containerd"
+LAST_RELEASE = "473ebe8f"
 OLDER_ENGINES = ("fuse", "loop", "tree")
 
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
@@ -62,7 +63,7 @@ FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_conne
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
-SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release stands_by"
+SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release takes_over_earlier stands_by"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"
@@ -95,8 +96,9 @@ def without_slow(directory: str) -> str:
 
 
 def from_releases(name: str, command: str) -> list[Job]:
-    """A job for the last release, and one for 0.2.0, which mounted whole images. The first run builds that release."""
-    releases = {"": "41d11131", "-0.2.0": "45590e44"}
+    """Jobs for the last release, for 0.3.0, which had no skeletons, standby agent or pieces in its mirror, and for 0.2.0,
+    which mounted whole images. The first run builds that release."""
+    releases = {"": LAST_RELEASE, "-0.3.0": "41d11131", "-0.2.0": "45590e44"}
     return [
         Job(name + suffix, 2400, command.format(commit=commit, suffix=suffix), ROOT, downloads=True) for suffix, commit in releases.items()
     ]
@@ -194,8 +196,8 @@ LONG = [
     # By design, a node that is starved of CPU makes no solo pull.
     Job("solo-pulls", 240, f"{PYTEST}/fleet/test_solo_pulls.py -m long", ROOT, alone=True),
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
-    Job("retention-mixed", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous 41d11131)"', ROOT,
-        downloads=True),
+    *(Job(f"retention-mixed{suffix}", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous {commit})"',
+          ROOT, downloads=True) for suffix, commit in (("", LAST_RELEASE), ("-0.3.0", "41d11131"))),
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),

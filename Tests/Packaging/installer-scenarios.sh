@@ -2,7 +2,7 @@
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
 scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
-    keeps_link_counts stands_by embeds)
+    takes_over_earlier keeps_link_counts stands_by embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -424,10 +424,13 @@ records() {
         --exclude=opt/chunkd/bin/chunkgate --exclude=opt/chunkd/bin/chunksnap --exclude=ca-certificates.crt \
         opt/chunkd var/lib/chunkd var/lib/containerd etc/udev/rules.d/*chunkd* $(find etc/systemd/system -path "*chunk*" -prune)' >"${ARCHIVE:?}"
 }
-# A node boots with the files of each release, as in the middle of an upgrade. Today's installer takes them over.
-takes_over() {
+# A node boots with the files of a release, as in the middle of an upgrade. Today's installer takes them over.
+archives=("$repository"/Tests/Releases/*/installed.tar.xz)
+takes_over() { take_over "${archives[-1]}"; }
+takes_over_earlier() { take_over "${archives[@]::${#archives[@]}-1}"; }
+take_over() {
     local archive program top
-    for archive in "$repository"/Tests/Releases/*/installed.tar.xz; do
+    for archive in "$@"; do
         on systemctl stop containerd
         rm -r "$work/disk/containerd"
         on tar -C / --xattrs --xattrs-include='*' --numeric-owner -xpJ <"$archive"

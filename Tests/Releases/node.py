@@ -71,8 +71,8 @@ def push_oci_image(work, reference, trees, *options):
     run("skopeo", "copy", "--insecure-policy", "--dest-tls-verify=false", *options, f"oci:{layout}:1", f"docker://{reference}")
 
 
-def until(what, condition):
-    end, failure = time.monotonic() + 60, None
+def until(what, condition, seconds=60):
+    end, failure = time.monotonic() + seconds, None
     while time.monotonic() < end:
         try:
             if condition():
@@ -149,7 +149,7 @@ class Node:
         port = int(address.removeprefix("127.0.0.1:"))
         self.processes[name] = rig.Registry(port, self.work / name, http, **settings).process.child
 
-    def start(self):
+    def start(self, with_agent=True):
         options = run(*self.program("chunkctl"), "gate-options").decode().split()
         (self.work / "indexers.pem").touch()
         self.spawn("chunkgate", self.programs / "chunkgate", *options, "--indexers", self.work / "indexers.pem")
@@ -157,9 +157,13 @@ class Node:
         options = run(*self.program("chunkctl"), "snapshot-options").decode().split()
         user = f"{pwd.getpwnam('chunksnap').pw_uid}:{grp.getgrnam('chunkd').gr_gid}"
         self.spawn("chunksnap", self.programs / "chunksnap", *options, "--user", user)
+        if with_agent:
+            self.start_agent()
+        until("the snapshotter", lambda: self.snapshots("List")[0] == 0)
+
+    def start_agent(self):
         self.spawn("chunkd", *self.program("chunkd"))
         until("chunkd", lambda: self.control("stat")["gateConnected"])
-        until("the snapshotter", lambda: self.snapshots("List")[0] == 0)
 
     def stop(self):
         self.end("chunksnap", "chunkd", "chunkgate")
