@@ -180,6 +180,8 @@ LONG = [
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT, waits=True)
       for version in ("1.7", "2.1")),
     Job("histories-mirror-only", 400, f"{HISTORIES} 2.1 --mirror-only --seconds 300 --keep-going", ROOT),
+    *(Job(f"contention{mode}-{version}", 480, f"{HISTORIES} {version}{option} --contention -k generated --seconds 420 --keep-going", ROOT)
+      for version in ("1.7", "2.1") for mode, option in (("", ""), ("-mirror-only", " --mirror-only"))),
     Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),

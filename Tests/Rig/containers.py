@@ -10,6 +10,8 @@ class Disk:
     over each inode that was deleted in the last minutes, and mkdir(2) takes up to ten times as long after many deletions."""
 
     SIZE = 24 << 30
+    # For mkfs.ext4.
+    OPTIONS = ()
 
     def __init__(self, directory):
         self.directory = directory
@@ -21,7 +23,7 @@ class Disk:
         with open(image, "wb") as file:
             file.truncate(self.SIZE)
         try:
-            rig.run("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", image)
+            rig.run("mkfs.ext4", "-q", "-F", "-E", "lazy_itable_init=0,lazy_journal_init=0", *self.OPTIONS, image)
             device = rig.run("losetup", "--find", "--show", "--direct-io=on", image).strip()
         finally:
             os.remove(image)

@@ -31,6 +31,7 @@ def pytest_addoption(parser):
     add("--patience", type=float, default=90, metavar="SECONDS", help="histories: the limit for what must finish (default: 90)")
     add("--replay", action="append", default=[], metavar="HISTORY", help="histories: run only these steps; repeatable")
     add("--mirror-only", action="store_true", help="histories: the node has no snapshotter")
+    add("--contention", action="store_true", help="histories: add a disk that just fits, and a tenant with slow and huge images")
     add("--first", type=int, default=0, metavar="N", help="hub_histories: begin with history N")
     add("--report", default="", metavar="REGEX", help="hub_histories: only differences whose kind matches, such as 'wrong bytes'")
     add("--isolated", action="store_true", help=argparse.SUPPRESS)

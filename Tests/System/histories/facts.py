@@ -47,6 +47,7 @@ class Facts:
         self.held, self.pods = set(), {}
         # The contents that have an index, and those that a pull could have brought to the node.
         self.indexed, self.delivered = set(), set()
+        self.is_filled = False
 
     def is_possible(self, step):
         pod = self.pods.get(step.words[0]) if step.words else None
@@ -65,6 +66,8 @@ class Facts:
                 return bool(pod and pod.is_running)
             case "remove":
                 return bool(pod and pod.has_image)
+            case "fill":
+                return not self.is_filled
         return True
 
     def apply(self, step):
@@ -73,7 +76,7 @@ class Facts:
             case "push":
                 self.tags[subject] = Build.of(step)
                 self.stored.add((repository_of(subject), self.tags[subject]))
-                self.indexed |= set(self.tags[subject].chain if "indexed" in step.words else "")
+                self.indexed |= set(self.tags[subject].chain if "indexed" in step.words else ())
                 self.race(lambda pod: pod.name == subject or pod.loss)
             case "delete":
                 self.stored = {pair for pair in self.stored if pair[0] != subject}
@@ -86,7 +89,7 @@ class Facts:
             case "unshare":
                 self.race(lambda pod: pod.name in self.shared and (pod.loss or pod.build != self.tags[pod.name]))
                 self.shared.clear()
-            case "hold" | "stall":
+            case "hold" | "stall" | "throttle":
                 self.held.add(subject)
             case "release":
                 self.held = set() if subject == "all" else self.held - {subject}
@@ -94,6 +97,8 @@ class Facts:
                 self.pods[subject] = self.new_pod(step.words[1], step.words[2:])
             case "cancel":
                 self.pods[subject].is_pulling = False
+            case "fill":
+                self.is_filled = True
             case "start" | "stop":
                 self.pods[subject].is_running = step.verb == "start"
             case "remove":

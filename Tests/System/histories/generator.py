@@ -21,6 +21,8 @@ def generate(seed):
 class Generator:
     """Its state is a guess that makes most steps possible. The others are skipped when the history runs."""
 
+    moves = MOVES
+
     def __init__(self, source):
         self.random, self.lines = source, []
         self.tags, self.held, self.running, self.waiting, self.shared = {}, [], [], [], False
@@ -31,23 +33,26 @@ class Generator:
                      "digest": source.choice((0, 0.3)), "run": source.choice((0.1, 0.6))}
 
     def history(self):
-        moves = [move for move in MOVES if move == "deploy" or self.random.random() < 0.5]
+        moves = [move for move in self.moves if move == "deploy" or self.random.random() < 0.5]
         self.deploy()
         left = self.random.randint(4, 8)
         while left:
             before = len(self.lines)
-            getattr(self, self.random.choices(moves, [MOVES[move] for move in moves])[0])()
+            getattr(self, self.random.choices(moves, [self.moves[move] for move in moves])[0])()
             left -= len(self.lines) > before
         if self.waiting and self.chance(0.5):
             # Other pods come and go meanwhile.
             self.stop()
             self.run()
+        self.finish()
+        return parse("\n".join(self.lines))
+
+    def finish(self):
         if self.held:
             self.add("release all")
         newest = {build.identity: pod for pod, (_, build) in self.pods.items()}
         for pod in list(newest.values())[-MOST_FINAL_READS:]:
             self.read(pod)
-        return parse("\n".join(self.lines))
 
     def add(self, *words):
         self.lines.append(" ".join(word for word in words if word))

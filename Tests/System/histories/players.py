@@ -11,9 +11,10 @@ import grpc
 import rig
 from rig.cri import TIMEOUT
 
+from .contention import EVICTION_PERCENT, KUBELET_SECONDS, is_delayed
 from .facts import RACE, Difference, Facts, Pod
 from .registries import Contents
-from .steps import Step
+from .steps import INDEX_REQUESTS, Step
 
 # The containers get their shell from the host, so that images can be tiny.
 BUSYBOX = shutil.which("busybox")
@@ -21,6 +22,8 @@ READ_ALL = ("/busybox", "sh", "-c", "/busybox sha256sum /data/*")
 # How long to watch an operation that need not finish: alone, and beside others, for which it may wait without a trace.
 # These times decide only how much a history covers.
 GLANCE_SECONDS, SHORT_GLANCE_SECONDS = 3, 0.5
+# With contention, pulls do not share containerd's downloads, so the end of one is worth a longer wait.
+CONTENDED_GLANCE_SECONDS = 10
 # containerd 2 gives up a request after 30 s without a response, with any snapshotter.
 REQUEST_SECONDS = 25
 # A page whose read has failed fails again for a second.
@@ -76,6 +79,9 @@ class Record:
     ends: dict[int, int] = field(default_factory=dict)
     # None for a pull that has raced.
     outcomes: dict[int, Outcome | None] = field(default_factory=dict)
+    seconds: dict[int, float] = field(default_factory=dict)
+    # With contention: the free bytes after each step. This disk is not filled, so that it shows what the history needs.
+    free: list[int] = field(default_factory=list)
 
 
 def in_background(action):
@@ -100,10 +106,13 @@ def wait(seconds, condition):
 
 
 class Player:
-    """Performs steps on one containerd. `patience` is the time for an operation that must finish."""
+    """Performs steps on one containerd. `patience` is the time for an operation that must finish.
 
-    def __init__(self, containerd, contents, patience):
-        self.containerd, self.contents, self.patience = containerd, contents, patience
+    `disk` is its `SmallDisk`, and None without contention.
+    """
+
+    def __init__(self, containerd, contents, patience, disk):
+        self.containerd, self.contents, self.patience, self.disk = containerd, contents, patience, disk
         self.facts, self.open = Facts(), []
         self.images, self.containers = {}, {}
         self.place, self.arrivals = 0, collections.Counter()
@@ -189,6 +198,8 @@ class Player:
                     self.containerd.cri("Image", "RemoveImage", image={"image": image.id})
 
         self.contents.registries.holds.release_all()
+        if self.disk:
+            self.disk.remove_filler()
         try:
             in_background(remove_all).result(self.patience)
         except (TimeoutError, rig.Failed) as error:
@@ -198,8 +209,8 @@ class Player:
 
 
 class Reference(Player):
-    def __init__(self, containerd, registries, salt):
-        super().__init__(containerd, Contents(registries, salt, has_indexes=False), TIMEOUT)
+    def __init__(self, containerd, registries, salt, disk):
+        super().__init__(containerd, Contents(registries, salt, has_indexes=False), TIMEOUT, disk)
         self.record = Record()
 
     def perform(self, step):
@@ -215,28 +226,39 @@ class Reference(Player):
                 self.glance(operation)
             elif operation.place == self.place or step.verb in ("release", "cancel"):
                 # Other pulls may have all of containerd's concurrent downloads.
-                wait(GLANCE_SECONDS if len(self.open) > 1 else self.patience, operation.future.done)
+                glance = CONTENDED_GLANCE_SECONDS if self.disk else GLANCE_SECONDS
+                wait(glance if len(self.open) > 1 else self.patience, operation.future.done)
             if operation.future.done():
                 self.note(operation)
         # Without garbage, overlayfs never has a layer merely because its collector is late.
         if step.verb in ("stop", "cancel"):
             self.containerd.collect_garbage()
+        if self.disk:
+            self.record.free.append(self.disk.free())
 
     def note(self, operation):
         outcome = self.close(operation)
         if outcome.error and operation.step.verb != "pull":
             raise rig.Failed(f"{operation} fails on overlayfs: {outcome.error}")
         self.record.ends[operation.place] = self.place
+        self.record.seconds[operation.place] = time.monotonic() - operation.began
         self.record.outcomes[operation.place] = None if operation.step.verb == "pull" and operation.pod.has_raced else outcome
 
 
 class Comparison(Player):
-    def __init__(self, node, registries, salt, record, patience):
-        super().__init__(node.containerd, Contents(registries, salt, has_indexes=True), patience)
+    # chunkgate stops writing at a sixteenth of a small disk: docs/operate/storage.md, "When the disk fills up".
+    least_percent = 8
+    # The logs of two SQLite databases. They do not grow with the images, and matter only on so small a disk.
+    fixed_bytes = 8 << 20
+
+    def __init__(self, node, registries, salt, record, patience, disk):
+        super().__init__(node.containerd, Contents(registries, salt, has_indexes=True), patience, disk)
         self.node, self.record = node, record
         # The verbs whose outcomes were equal, and the allowed differences that were seen.
         self.tally, self.late = collections.Counter(), set()
         self.last_failed_read = 0
+        # Once the disk is filled: the share of it that overlayfs leaves free at the least.
+        self.percent_left = None
 
     def takes(self, step):
         return self.place in self.record.performed and super().takes(step)
@@ -244,9 +266,26 @@ class Comparison(Player):
     def perform(self, step):
         if step.verb == "restart":
             self.restart({"agent": "chunkd"}.get(step.words[0], step.words[0]), "killed" in step.words)
+        if step.verb == "fill":
+            self.fill(max(int(step.words[0]), self.least_percent))
         if step.verb == "read":
             time.sleep(max(0, self.last_failed_read + FAILED_PAGE_SECONDS - time.monotonic()))
         super().perform(step)
+
+    def fill(self, percent):
+        """The other data grows as chunkd's caches yield, and never takes the last bytes."""
+        size = min(self.record.free[self.place:]) - self.disk.share(percent) - self.fixed_bytes
+        spared = self.disk.share(min(percent, self.least_percent) - 1)
+        if not wait(KUBELET_SECONDS, lambda: self.disk.grow_filler(size, spared)):
+            raise Mismatch("disk pressure", self.place, f"{size >> 20} MiB of other data fit on overlayfs, but not beside chunkd's")
+        self.percent_left = percent if size >= 0 else None
+
+    def check_disk(self):
+        if self.percent_left is not None and self.percent_left > EVICTION_PERCENT:
+            if not wait(KUBELET_SECONDS, lambda: self.disk.free() >= self.disk.share(EVICTION_PERCENT)):
+                raise Mismatch("disk pressure", self.place, f"{self.disk.free() / self.disk.share(1):.0f} % are free after "
+                               f"{KUBELET_SECONDS} s, and on overlayfs never less than {self.percent_left} %")
+            self.tally["free space"] += 1
 
     def restart(self, daemon, is_killed):
         self.node.kill(daemon) if is_killed else self.node.processes.pop(daemon).stop()
@@ -267,6 +306,7 @@ class Comparison(Player):
         for daemon, process in self.node.processes.items():
             if process.child.poll() is not None:
                 raise Mismatch(f"{daemon} exits", self.place, f"status {process.child.returncode}")
+        self.check_disk()
 
     def follow(self, operation):
         """Waits as long as overlayfs and the allowed differences say. Returns whether the operation has ended."""
@@ -281,6 +321,7 @@ class Comparison(Player):
             if not wait(self.patience, operation.future.done):
                 held = f"while {', '.join(sorted(self.facts.held))} is held" if self.facts.held else "although nothing is held"
                 raise Mismatch(f"{verb} waits", self.place, f"{operation} has finished on overlayfs, but not with chunkd, {held}")
+            self.check_delay(operation)
             return True
         self.glance(operation)
         is_done = operation.future.done()
@@ -288,6 +329,16 @@ class Comparison(Player):
             self.late.add(operation)
             self.tally[excuse if is_due else Difference.EARLIER_SUCCESS] += is_due or not operation.outcome().error
         return is_done
+
+    def check_delay(self, operation):
+        """A pull that waits for others may get on when a timer ends its wait. Only the wait for an index is meant to."""
+        waiting = [other for other in self.open if other.step.verb == "pull" and not other.future.done()]
+        if self.disk and waiting and operation.place == self.place and not self.facts.held & set(INDEX_REQUESTS):
+            seconds, expected = time.monotonic() - operation.began, self.record.seconds[operation.place]
+            if is_delayed(seconds, expected):
+                raise Mismatch(f"{operation.step.verb} waits", self.place,
+                               f"{operation} takes {seconds:.0f} s beside {len(waiting)} slow pulls, and {expected:.1f} s on overlayfs")
+            self.tally["beside slow pulls"] += 1
 
     def judge(self, operation):
         verb, pod, expected = operation.step.verb, operation.pod, self.record.outcomes.get(operation.place)
@@ -332,6 +383,8 @@ class Comparison(Player):
 
 class MirrorComparison(Comparison):
     """For a mirror-only node. Its layers are containerd's own, so no failure is excused by lazy loading."""
+
+    least_percent, fixed_bytes = 2, 1 << 20
 
     def restart(self, daemon, is_killed):
         if daemon == "chunkd":

@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import functools
 import gzip
 import json
 import random
@@ -11,11 +12,13 @@ import threading
 from rig.container_host import index
 from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry
 
-from .steps import INDEX_REQUESTS, Build, is_private, repository_of
+from .steps import INDEX_REQUESTS, Build, is_private, repository_of, size_of
 
 FILE_BYTES = 40_000
 # A stalled download gets this much at once. Nodes read no more for a layer's key, or as a proof of access.
 TRICKLE_BYTES = 4096
+# Then it gets these bytes per second. chunkd retries a request below 1 KiB per second, but a throttled one keeps its connection.
+RATES = {"stall": 1, "throttle": 2048}
 
 
 class Holds:
@@ -59,14 +62,14 @@ class HoldingHandler(Handler):
 
     def send_piece(self, piece):
         repository, _, name = self.target()
-        if len(piece) > TRICKLE_BYTES and self.server.holds.verbs.get(name) == "stall":
+        if len(piece) > TRICKLE_BYTES and (verb := self.server.holds.verbs.get(name)) in RATES:
             self.wfile.write(piece[:TRICKLE_BYTES])
             piece = piece[TRICKLE_BYTES:]
             # chunkd gives up a silent download, which would also end whatever wrongly waits for it.
-            for _ in self.server.holds.seconds(name, "stall"):
-                if len(piece) > 1:
-                    self.wfile.write(piece[:1])
-                    piece = piece[1:]
+            for _ in self.server.holds.seconds(name, verb):
+                count = RATES[verb] if len(piece) > 2 * RATES[verb] else min(1, len(piece) - 1)
+                self.wfile.write(piece[:count])
+                piece = piece[count:]
             # Otherwise the result would depend on whether a request had begun before the change.
             if not self.is_authorized(repository) or name not in self.server.content.get(repository, {}):
                 raise ConnectionAbortedError
@@ -123,6 +126,25 @@ class Registries(contextlib.ExitStack):
         self.callback(self.holds.release_all)
 
 
+@functools.lru_cache(64)
+def make_layer(salt, name):
+    def made(seed):
+        source, (packed, unpacked) = random.Random(f"{salt} {seed}"), size_of(name)
+        data = source.randbytes(packed << 10 or FILE_BYTES) + bytes((unpacked - packed) << 10)
+        return Layer.of_files({f"data/{content}": data, "data/top": source.randbytes(100)})
+
+    content, _, form = name.partition(".")
+    layer = made(content)
+    match form:
+        case "zstd":
+            return layer.as_zstd()
+        case "gzip9":
+            return Layer(gzip.compress(gzip.decompress(layer.blob), 9, mtime=1), layer.diff_id)
+        case "false":
+            return Layer(made(name).blob, layer.diff_id)
+    return layer
+
+
 class Contents:
     """What one run of a history keeps in the registries. Runs with different salts share no layer and no repository."""
 
@@ -143,20 +165,7 @@ class Contents:
         return self.registries.by_name[registry], f"{'private' if is_private(repository) else 'public'}/{self.salt}/{name}"
 
     def layer(self, name):
-        def made(seed):
-            source = random.Random(f"{self.salt} {seed}")
-            return Layer.of_files({f"data/{content}": source.randbytes(FILE_BYTES), "data/top": source.randbytes(100)})
-
-        content, _, form = name.partition(".")
-        layer = made(content)
-        match form:
-            case "zstd":
-                return layer.as_zstd()
-            case "gzip9":
-                return Layer(gzip.compress(gzip.decompress(layer.blob), 9, mtime=1), layer.diff_id)
-            case "false":
-                return Layer(made(name).blob, layer.diff_id)
-        return layer
+        return make_layer(self.salt, name)
 
     def build(self, build):
         """The image in the workshop, and its manifest, config and layers by digest."""
@@ -218,7 +227,7 @@ class Contents:
                 self.registries.mirror.content[path] |= kept | {subject.split(":")[1]: blobs[image.manifest]}
             case "unshare":
                 self.registries.mirror.content.clear()
-            case "hold" | "stall":
+            case "hold" | "stall" | "throttle":
                 self.registries.holds.set(self.key(subject), step.verb)
             case "release" if subject == "all":
                 self.registries.holds.release_all()

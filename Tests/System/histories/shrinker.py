@@ -3,6 +3,7 @@
 from .steps import INDEX_REQUESTS, Step, content_of, repository_of
 
 OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed")
+HOLDS = ("hold", "stall", "throttle")
 
 
 def shrink(history, fails):
@@ -22,7 +23,8 @@ def shrink(history, fails):
 
 def simpler(history):
     """The largest cuts come first, because each attempt takes seconds."""
-    for verbs in (("restart",), ("share", "unshare"), ("start", "read", "stop"), ("rotate", "delete"), ("cancel", "remove")):
+    for verbs in (("restart",), ("fill",), HOLDS, ("share", "unshare"), ("start", "read", "stop"), ("rotate", "delete"),
+                  ("cancel", "remove")):
         yield [step for step in history if step.verb not in verbs]
     for verb in ("pull", None):
         for place in reversed(range(len(history))):
@@ -67,10 +69,10 @@ def matters(step, before, history):
             return subject in map(repository_of, pulled)
         case "unshare":
             return any_step(before, ["share"])
-        case "hold" | "stall":
+        case verb if verb in HOLDS:
             return subject in INDEX_REQUESTS or any(subject in layers_of(other) for other in history)
         case "release":
-            return any_step(before, ["hold", "stall"], None if subject == "all" else subject)
+            return any_step(before, HOLDS, None if subject == "all" else subject)
         case "read" | "stop":
             return any_step(before, ["start"], subject)
         case "cancel" | "start" | "remove":

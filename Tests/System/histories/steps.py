@@ -6,7 +6,7 @@ from pathlib import Path
 
 REPOSITORY = r"(plain|tokens|mirrored)/[a-z][a-z0-9-]*"
 NAME = rf"{REPOSITORY}:\d+"
-LAYER = r"[a-z](\.(zstd|gzip9|false))?"
+LAYER = r"[a-z]\d*(-\d+x\d+)?(\.(zstd|gzip9|false))?"
 POD = r"p\d+"
 # What the registry can hold besides a layer: the search for a lazy index, and the download of one.
 INDEX_REQUESTS = ("lookups", "indexes")
@@ -19,10 +19,12 @@ GRAMMAR = {
     "unshare": "",
     "hold": DOWNLOAD,
     "stall": LAYER,
+    "throttle": LAYER,
     "release": f"({DOWNLOAD}|all)",
     "pull": rf"{POD} {NAME}( digest)?( old-secret| anonymous)?",
     **dict.fromkeys(("cancel", "start", "read", "stop", "remove"), POD),
     "collect": "",
+    "fill": r"\d\d?",
     "restart": "(agent|chunksnap)( killed)?",
 }
 
@@ -65,7 +67,13 @@ def is_private(repository):
 
 def content_of(layer):
     """Layers with the same content have the same diff ID."""
-    return layer[0]
+    return layer.partition(".")[0]
+
+
+def size_of(layer):
+    """The KiB of its blob and of its files. Zeros if its name does not give them."""
+    match = re.search(r"-(\d+)x(\d+)", layer)
+    return (int(match[1]), int(match[1]) * int(match[2])) if match else (0, 0)
 
 
 @dataclass(frozen=True)
@@ -81,7 +89,7 @@ class Build:
 
     @property
     def chain(self):
-        return "".join(map(content_of, self.layers))
+        return tuple(map(content_of, self.layers))
 
     @property
     def is_false(self):
@@ -90,4 +98,4 @@ class Build:
     @property
     def identity(self):
         """Builds with the same identity have the same config, and are one image to the CRI."""
-        return self.chain + "-rebuilt" * self.is_rebuilt + "-false" * self.is_false
+        return "".join(self.chain) + "-rebuilt" * self.is_rebuilt + "-false" * self.is_false

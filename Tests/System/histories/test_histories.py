@@ -3,6 +3,7 @@
 import collections
 import contextlib
 import itertools
+import os
 import time
 
 import harness
@@ -11,9 +12,11 @@ import rig
 from rig.fleet import Fleet
 
 from . import steps
+from .contention import SmallDisk, unshare_downloads
 from .generator import generate
 from .players import Comparison, MirrorComparison, Mismatch, Reference
 from .registries import Registries
+from .second_tenant import generate_contended
 from .shrinker import shrink, tidy
 
 
@@ -22,32 +25,55 @@ class OutOfTime(Exception):
 
 
 class Bench:
-    """The two containerds. They serve one history after another, and the node is replaced after a mismatch."""
+    """The two containerds. They serve one history after another, and the node is replaced after a mismatch.
 
-    def __init__(self, fleet, registries, plain, mirror_only):
-        self.mirror_only = mirror_only
+    `disks` are those of overlayfs and of the node, each None without contention.
+    """
+
+    def __init__(self, fleet, registries, plain, mirror_only, disks):
+        self.mirror_only, (self.plain_disk, self.node_disk) = mirror_only, disks
         self.fleet, self.registries, self.plain = fleet, registries, plain
         self.salts, self.tally = (f"run{number}" for number in itertools.count(1)), collections.Counter()
         plain.pod()
 
+    def add_node(self):
+        containerd = self.fleet.add(mirror_only=self.mirror_only).containerd
+        if self.node_disk and unshare_downloads(containerd):
+            containerd.stop()
+            containerd.start()
+        containerd.pod()
+
+    def empty_disks(self):
+        """What earlier histories have left would decide how much fits."""
+        if not self.node_disk:
+            raise rig.Failed("the step `fill` needs --contention")
+        os.truncate(self.plain.process.log, 0)
+        for node in list(self.fleet.nodes):
+            self.fleet.remove(node)
+
     def compare(self, history, patience, is_attempt=False):
         """The first mismatch, or None. The shrinker's attempts leave no logs and are not counted."""
+        if any(step.verb == "fill" for step in history):
+            self.empty_disks()
         if not self.fleet.nodes:
-            self.fleet.add(mirror_only=self.mirror_only).containerd.pod()
+            self.add_node()
         node, salt = self.fleet.nodes[0], next(self.salts)
-        reference = Reference(self.plain, self.registries, salt)
+        reference = Reference(self.plain, self.registries, salt, self.plain_disk)
         try:
             reference.play(history)
         finally:
             reference.clean_up()
         node.new_problems()
-        comparison = (MirrorComparison if self.mirror_only else Comparison)(node, self.registries, salt, reference.record, patience)
+        kind = MirrorComparison if self.mirror_only else Comparison
+        comparison = kind(node, self.registries, salt, reference.record, patience, self.node_disk)
         try:
             comparison.play(history)
             comparison.clean_up()
         except Mismatch as mismatch:
             if not is_attempt:
                 node.keep_logs()
+                if self.node_disk:
+                    print(f"{self.node_disk.free() >> 20} MiB are free; used by {self.node_disk.largest()}")
             with contextlib.suppress(Mismatch):
                 comparison.clean_up()
             with contextlib.suppress(rig.Failed):
@@ -88,22 +114,30 @@ def failure(bench, label, history, options):
     if not mismatch:
         print(f"ok: {label} ({len(history)} steps, {time.monotonic() - start:.0f} s)")
         return None
-    history = tidy(history[:mismatch.place + 1])
+    # The later steps decide how much `fill` leaves.
+    history = tidy(history if any(step.verb == "fill" for step in history) else history[:mismatch.place + 1])
     print(f"FAILED: {label}: {mismatch}\n  {steps.text(history)}")
     history = bench.shortened(history, mismatch, options)
     command = f"  scripts/pytest Tests/System/histories --containerd {options.containerd} --replay='{steps.text(history)}'"
-    command += " --mirror-only" * options.mirror_only
+    command += " --mirror-only" * options.mirror_only + " --contention" * options.contention
     print(command)
     return f"{label}: {mismatch}\n{command}"
 
 
 @pytest.fixture(scope="module")
 def bench(pytestconfig):
-    with harness.container_disk(pytestconfig, 4) as directory, Registries() as registries:
-        fleet = Fleet(directory / "fleet", list(registries.by_name.values()))
+    options = pytestconfig.option
+    with harness.container_disk(pytestconfig, 4) as directory, Registries() as registries, contextlib.ExitStack() as ending:
+        disks = [ending.enter_context(SmallDisk(f"{directory}/{name}")) if options.contention else None for name in ("plain", "fleet")]
+        fleet = Fleet(directory / "fleet/nodes", list(registries.by_name.values()))
+        fleet.indexer.directory = directory / "indexer"
+        fleet.directory.mkdir(parents=True)
         fleet.mirrors[registries.by_name["mirrored"]] = registries.mirror
-        with fleet, fleet.without_chunkd() as plain:
-            started = Bench(fleet, registries, plain, pytestconfig.option.mirror_only)
+        plain = fleet.without_chunkd(str(directory / "plain/containerd"))
+        if options.contention:
+            unshare_downloads(plain)
+        with fleet, plain:
+            started = Bench(fleet, registries, plain, options.mirror_only, disks)
             yield started
             registries.holds.release_all()
     print("equal outcomes and allowed differences:", ", ".join(f"{name} {count}" for name, count in sorted(started.tally.items())))
@@ -119,7 +153,8 @@ def test_generated(bench, pytestconfig):
     """Seeds are consecutive, so any history can be the first of another run."""
     options, failures = pytestconfig.option, []
     for seed in harness.history_numbers(options, rig.SEED, 10):
-        if found := failure(bench, f"CHUNKD_TEST_SEED={seed}", generate(seed), options):
+        history = generate_contended(seed) if options.contention else generate(seed)
+        if found := failure(bench, f"CHUNKD_TEST_SEED={seed}", history, options):
             failures.append(found)
             if not options.keep_going:
                 break

@@ -7,12 +7,15 @@ from pathlib import Path
 import pytest
 
 from . import steps
+from .contention import SmallDisk
 from .facts import Difference, Facts
 from .generator import generate
+from .second_tenant import generate_contended
 from .shrinker import shrink, tidy
 from .steps import parse
 
 HISTORIES = [generate(seed) for seed in range(300)]
+CONTENDED = [generate_contended(seed) for seed in range(100)]
 
 
 @pytest.fixture(scope="module")
@@ -37,13 +40,31 @@ class GeneratorTests(unittest.TestCase):
         self.assertEqual(len(HISTORIES), len(set(map(tuple, HISTORIES))))
 
     def test_a_history_survives_its_text(self):
-        for history in HISTORIES:
+        for history in HISTORIES + CONTENDED:
             self.assertEqual(history, parse(steps.text(history)))
 
     def test_every_word_of_the_grammar_occurs(self):
-        everything = " ".join(map(steps.text, HISTORIES))
+        everything = " ".join(map(steps.text, HISTORIES + CONTENDED))
         for word in set(re.findall(r"[a-z][a-z0-9-]{3,}", " ".join([*steps.GRAMMAR, *steps.GRAMMAR.values()]))) - {"a-z0-9-"}:
             self.assertIn(word, everything)
+
+    def test_only_contention_fills_the_disk(self):
+        for history in [*HISTORIES, *steps.regressions().values()]:
+            self.assertNotRegex(steps.text(history), r"fill |\dx\d")
+
+    def test_the_images_fit_on_the_small_disk(self):
+        peaks = []
+        for history in CONTENDED:
+            facts, present = Facts(), {}
+            for step in history:
+                if step.verb == "push":
+                    facts.apply(step)
+                elif step.verb == "pull":
+                    present[step.words[0]] = sum(sum(steps.size_of(layer)) for layer in facts.tags[step.words[1]].layers)
+                    peaks.append(sum(present.values()))
+                elif step.verb == "remove":
+                    present.pop(step.words[0], None)
+        self.assertTrue(0.5 < (share := 1024 * max(peaks) / SmallDisk.SIZE) < 0.65, share)
 
     def test_regressions_name_only_what_exists(self):
         for title, history in steps.regressions().items():
