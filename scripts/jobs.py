@@ -136,6 +136,7 @@ TEST = [
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT, waits=True),
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
+    Job("mirror-streams", 15, f"{PYTEST}/test_mirror_streams.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("retention", 40, f"{PYTEST}/retention", ROOT),
     Job("peers", 30, f"scripts/pytest {FAST_PEERS}", ROOT),
@@ -183,6 +184,11 @@ LONG = [
     *(Job(f"contention{mode}-{version}", 480, f"{HISTORIES} {version}{option} --contention -k generated --seconds 420 --keep-going", ROOT)
       for version in ("1.7", "2.1") for mode, option in (("", ""), ("-mirror-only", " --mirror-only"))),
     Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
+    Job("offload-mixed", 2400, f'{PYTEST}/test_offload.py -m long -k last_release --previous "$(Tests/Chaos/previous {LAST_RELEASE})"',
+        ROOT, downloads=True),
+    *(Job(f"mirror-streams-{version}", 450, f"{PYTEST}/test_mirror_streams.py -m long --containerd {version}", ROOT, waits=True)
+      for version in ("1.7", "2.1")),
+    Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
@@ -194,9 +200,7 @@ LONG = [
         ROOT, downloads=True),
     Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
         ROOT, downloads=True),
-    Job("fleet-long", 240, f"{PYTEST}/fleet -m long -k 'not test_solo_pulls'", ROOT),
-    # By design, a node that is starved of CPU makes no solo pull.
-    Job("solo-pulls", 240, f"{PYTEST}/fleet/test_solo_pulls.py -m long", ROOT, alone=True),
+    Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
     *(Job(f"retention-mixed{suffix}", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous {commit})"',
           ROOT, downloads=True) for suffix, commit in (("", LAST_RELEASE), ("-0.3.0", "41d11131"))),
@@ -217,7 +221,7 @@ LONG = [
     Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
     Job("kubernetes-losses", 500, "cluster/kubernetes/test losses", ROOT),
     Job("installer-storage", 350,
-        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk separates clones "
+        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk gets_hard_links clones "
         "awaits_copies heals_host", ROOT),
     Job("kubernetes-models", 400, "cluster/kubernetes/test models", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),

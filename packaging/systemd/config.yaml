@@ -89,7 +89,7 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto`: 100MiB/s, and more than a quarter of an idle disk.
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk.
 #   rate: auto
 #   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
 #   delay: auto

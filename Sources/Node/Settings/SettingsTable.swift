@@ -109,7 +109,7 @@ package enum SettingsTable {
             .reloaded(),
         .automaticRate(
             "hydrate.rate", \.hydrate.rateBytesPerSecond, \.hydrate.isRateAutomatic, "100MiB/s",
-            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto`: 100MiB/s, and more than a quarter of an idle disk."
+            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),
