@@ -222,14 +222,17 @@ import Testing
         }
     }
 
-    @Test func aRepositoryThatSaysNothingIsLeftAloneForAWhileAndOthersAreNot() async throws {
+    @Test(arguments: zip(["mute", "trickle"], [TransferError.Code.firstByteTimeout, .progressTimeout]))
+    func aRepositoryThatStallsIsLeftAloneForAWhileAndOthersAreNot(mode: String, code: TransferError.Code) async throws {
         let policy = RetryPolicy(maxAttempts: 1, circuitThreshold: 3, circuitOpenTime: .seconds(60))
-        let client = client(retry: policy, timeouts: TransferTimeouts(firstByte: .milliseconds(300)))
-        for _ in 0..<3 { #expect(await failure("mute", with: client)?.transfer == .firstByteTimeout) }
-        #expect(await failure("mute", with: client)?.code == .circuitOpen)
+        let limit = Duration.milliseconds(300)
+        let timeouts = mode == "mute" ? TransferTimeouts(firstByte: limit) : TransferTimeouts(progressWindow: limit)
+        let client = client(retry: policy, timeouts: timeouts)
+        for _ in 0..<3 { #expect(await failure(mode, with: client)?.transfer == code) }
+        #expect(await failure(mode, with: client)?.code == .circuitOpen)
         do {
             for _ in 0..<3 { try await read("ok", with: client) }
-        } catch let error as RegistryError where error.transfer == .firstByteTimeout {
+        } catch let error as RegistryError where error.transfer == code {
             // The request was sent, so the circuit was closed. A busy machine may answer late.
         }
     }

@@ -340,7 +340,8 @@ extension RegistryClient {
             // Errors of the sink or of this client say nothing about the host.
             if error.isTransient {
                 // The host accepted the connection. Behind a proxy one repository may hang while all others work.
-                let isOfRepository = error.code == .firstByteTimeout && !call.endpoint.isMirror
+                let isStalled: Bool = [.firstByteTimeout, .progressTimeout].contains(error.code)
+                let isOfRepository = isStalled && !call.endpoint.isMirror
                 fail(call, origin, isOfRepository ? call.repository : nil, error.message)
             }
             let code: RegistryError.Code =
