@@ -46,7 +46,9 @@ struct OCIImage {
         Descriptor(mediaType: "", digest: digests[number], size: UInt64(blobs[number].count))
     }
 
-    func key(of blob: Digest) -> LayerKey { LayerKey(host: repository.registry, blob, manifest: document) }
+    func key(of blob: Digest) -> LayerKey {
+        LayerKey.ManifestSecret(host: repository.registry, manifest: document).key(of: blob)
+    }
 
     /// Pushes an image with random layers of these sizes.
     static func push(

@@ -144,8 +144,10 @@ import Testing
             try await node.pull(image)
             try #require(node.cache.has(image.digests[1]))
             node.budget.setMinFree(percent: 100)
+            let absent = try await node.ask("/v2/app/blobs/\(next.digests[1])?ns=\(registry.host)")
+            #expect(absent.head.status == 404 && node.cache.has(image.digests[1]))
             try await node.pull(next)
-            #expect(node.cache.bytes == 0)
+            #expect(node.cache.bytes == UInt64(image.blobs[0].count + next.blobs[0].count))
         }
     }
 }

@@ -75,11 +75,22 @@ import Testing
         let rig = try Rig()
         let cache = try rig.open(quota: 1 << 20)
         let digests: [Digest] = try (1...4).map { try Self.put(Self.bytes($0), in: cache) }
+        func isFirst(_ blob: Descriptor) -> Bool { blob.digest == digests[0] }
         #expect(cache.shrink(by: .max, unusedFor: .seconds(120)) == 0)
-        #expect(cache.shrink(by: 1025, unusedFor: .zero, sparing: digests[0]) == 2048)
-        #expect(cache.shrink(by: .max, unusedFor: .zero, sparing: digests[0]) == 1024)
+        #expect(cache.shrink(by: 1025, unusedFor: .zero, sparing: isFirst) == 2048)
+        #expect(cache.shrink(by: .max, unusedFor: .zero, sparing: isFirst) == 1024)
         #expect(rig.gone.withLock { $0 } == Array(digests[1...]))
         #expect(try Directory.names(rig.path + "/blobs") == [digests[0].hex] && cache.bytes == 1024)
+    }
+
+    @Test func aResponseOutlastsTheEvictionOfItsBlob() async throws {
+        let rig = try Rig()
+        let cache = try rig.open(quota: 1 << 20)
+        let stored = try #require(cache.stored(Self.blob(try Self.put(Self.bytes(1), in: cache), 1024)))
+        let file = try #require(await stored.piece(0)).file
+        #expect(cache.shrink(by: .max, unusedFor: .zero) == 1024)
+        #expect(await stored.piece(0, in: file)?.bytes == Self.bytes(1))
+        #expect(await stored.piece(0) == nil)
     }
 
     @Test("configs do not pile up below the quota") func smallBlobs() throws {

@@ -12,6 +12,8 @@ import Testing
     private let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1024)
     private let freed: Monitor<Int>
     private let downloads: MirrorDownloads
+    /// Whether each repository's download has to avoid peers.
+    private let begun = Monitor<[String: Bool]>([:])
     /// Ends the downloads that `join` has started.
     private let end = Signal()
 
@@ -26,7 +28,8 @@ import Testing
     {
         try downloads.join(
             blob, of: repository, from: 0, isCached: { isCached },
-            fetch: { _ throws(MirrorDownloads.Failure) in
+            fetch: { _, avoidsPeers throws(MirrorDownloads.Failure) in
+                begun.withLock { $0[repository] = avoidsPeers }
                 await end.wait(after: 0)
                 throw .missing
             })
@@ -43,9 +46,6 @@ import Testing
         let readers = [try join(blob, of: "host/app"), try join(blob, of: "host/app", isCached: true)]
         #expect(refusal(of: Descriptor(mediaType: "", digest: blob.digest, size: 1), in: "host/app") == "size")
         #expect(refusal(of: blob, in: "host/other", isCached: true) == "busy", "a cached blob starts no download")
-        #expect(downloads.avoidsPeers(.init(blob: blob.digest, repository: "host/other")))
-        #expect(!downloads.avoidsPeers(.init(blob: blob.digest, repository: "elsewhere/app")))
-        #expect(!downloads.avoidsPeers(.init(blob: SHA256.hash([2]), repository: "host/other")))
         end.wake()
         for reader in readers {
             await #expect(throws: MirrorDownloads.Failure.missing) {
@@ -53,6 +53,13 @@ import Testing
             }
         }
         #expect(freed.withLock { $0 } == 1)
+    }
+
+    @Test func onlyALaterDownloadFromTheSameRegistryAvoidsPeers() async throws {
+        let readers = try ["host/app", "host/other", "elsewhere/app"].map { try join(blob, of: $0) }
+        end.wake()
+        for reader in readers { _ = try? await reader.piece(with: 0..<1, within: .seconds(60)) }
+        #expect(begun.withLock { $0 } == ["host/app": false, "host/other": true, "elsewhere/app": false])
     }
 
     @Test func aFailureBlocksTheBlobOnlyForItsRepository() async throws {
@@ -68,7 +75,7 @@ import Testing
     @Test func aDownloadNeedsASlot() {
         #expect(throws: MirrorDownloads.Refusal.self) {
             try MirrorDownloads { _ in nil }.join(
-                blob, of: "host/app", from: 0, isCached: { false }, fetch: { _ in Issue.record("it was started") })
+                blob, of: "host/app", from: 0, isCached: { false }, fetch: { _, _ in Issue.record("it was started") })
         }
     }
 }

@@ -152,17 +152,21 @@ package final class BlobStream: Sendable {
     package func run(_ download: PieceDownload, extra: SharedAllowance) async throws -> [PieceChecksum] {
         update { $0.download = download }
         while true {
+            let generation: Int = download.table.generation
             let (found, checksums) = try await pass(download, extra)
             if found == blob.digest {
                 download.confirm()
                 return checksums
             }
-            // The origin's bytes are not replaced, since the client would get the same ones there.
-            let hadPeers: Bool = download.table.isFromPeers
-            guard await download.noteDigestMismatch(), hadPeers else {
-                throw RegistryError(
-                    .digestMismatch,
-                    "blob of \(download.source.origin.name) hashes to \(found), expected \(blob.digest)")
+            // A pull that shares the spool may have noticed the mismatch first.
+            if download.table.generation == generation {
+                // The origin's bytes are not replaced, since the client would get the same ones there.
+                let hadPeers: Bool = download.table.isFromPeers
+                guard await download.noteDigestMismatch(), hadPeers else {
+                    throw RegistryError(
+                        .digestMismatch,
+                        "blob of \(download.source.origin.name) hashes to \(found), expected \(blob.digest)")
+                }
             }
             update { state in
                 state.pass += 1
@@ -174,6 +178,12 @@ package final class BlobStream: Sendable {
     }
 
     package func finish(_ checksums: [PieceChecksum]) { update { $0.checksums = checksums } }
+
+    /// Waits until the clients have taken the pieces that are in memory, and drops those that remain after `idleTime`.
+    package func drain() async {
+        await changes.wait(atMost: Self.idleTime) { state.withLock { $0.unsent.isEmpty } }
+        state.withLock { $0.unsent = [:] }
+    }
 
     private func pass(_ download: PieceDownload, _ extra: SharedAllowance) async throws -> (Digest, [PieceChecksum]) {
         let table: PieceTable = download.table

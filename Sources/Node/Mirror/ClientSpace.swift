@@ -22,8 +22,8 @@ final class ClientSpace: Sendable {
         self.cache = cache
     }
 
-    /// Notes that the client is about to get a layer from this offset, and makes room for that. It blocks.
-    func noteServing(_ blob: Descriptor, from offset: UInt64) {
+    /// Notes that the client is to get a layer from this offset, so that no new copy takes its space.
+    func expect(_ blob: Descriptor, from offset: UInt64) {
         guard blob.size > BlobCache.smallSize else { return }
         let (budget, total) = (spools.budget, Self.writesPerByte * min(blob.size, SpaceLedger.maxSize))
         claims.withLock { claims in
@@ -31,10 +31,17 @@ final class ClientSpace: Sendable {
             claims[blob.digest] = (id, .now)
             budget.note(id, done: offset, of: total)
         }
-        func shortfall() -> UInt64 { tolerating("cannot measure the disk") { try budget.shortfall() } ?? 0 }
+    }
+
+    /// Call it once a piece has arrived, so that a layer which is merely listed evicts nothing. It blocks.
+    func makeRoom(for blob: Descriptor, from offset: UInt64) {
+        guard blob.size > BlobCache.smallSize else { return }
+        expect(blob, from: offset)
+        func shortfall() -> UInt64 { tolerating("cannot measure the disk") { try spools.budget.shortfall() } ?? 0 }
         guard shortfall() > 0 else { return }
         spools.dropUnused()
-        cache.shrink(by: shortfall(), unusedFor: .zero, sparing: blob.digest)
+        // The keys of layers need their images' configs.
+        cache.shrink(by: shortfall(), unusedFor: .zero) { $0.digest == blob.digest || $0.size <= BlobCache.smallSize }
     }
 
     /// Runs every few seconds.

@@ -75,8 +75,8 @@ final class MirrorDownloads: Sendable {
 
     /// Whether a download must do without peers. One of them may have forged pieces for this repository, and is not
     /// identified yet. Or they would make it wait for another repository's download on this node, which may hang.
-    func avoidsPeers(_ key: Key) -> Bool {
-        state.withLock { $0.streams }.contains { other, stream in
+    private static func avoidsPeers(_ key: Key, beside streams: [Key: BlobStream]) -> Bool {
+        streams.contains { other, stream in
             if other.repository == key.repository { return stream.isRepeating }
             return other.blob == key.blob && other.registry == key.registry && !stream.isComplete
         }
@@ -87,7 +87,7 @@ final class MirrorDownloads: Sendable {
     /// - Parameter isCached: a download commits its blob before it ends, so this or the stream finds the blob.
     func join(
         _ blob: Descriptor, of repository: String, from offset: UInt64, isCached: () -> Bool,
-        fetch: @escaping @Sendable (BlobStream) async throws(Failure) -> Void,
+        fetch: @escaping @Sendable (BlobStream, _ avoidsPeers: Bool) async throws(Failure) -> Void,
         linger: @escaping @Sendable (BlobStream) async -> Void = { _ in }
     ) throws(Refusal) -> BlobStream.Reader {
         let key = Key(blob: blob.digest, repository: repository)
@@ -101,10 +101,13 @@ final class MirrorDownloads: Sendable {
             if isCached() { throw .cached }
             guard let freeSlot = slots(key) else { throw .outcome(.busy) }
             let stream = BlobStream(blob, from: offset)
+            let avoidsPeers: Bool = Self.avoidsPeers(key, beside: state.streams)
             state.streams[key] = stream
             Task { [self] in
                 do throws(Failure) {
-                    try await fetch(stream)
+                    try await fetch(stream, avoidsPeers)
+                    // The slots bound the memory too.
+                    await stream.drain()
                     freeSlot()
                     await linger(stream)
                 } catch {

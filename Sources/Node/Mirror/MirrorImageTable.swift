@@ -13,8 +13,7 @@ struct MirrorImageTable {
         let repository: Reference
         /// Config and layers, each digest once.
         let blobs: [Descriptor]
-        /// The manifest's bytes, from which the keys of its blobs are derived.
-        let document: [UInt8]
+        let secret: LayerKey.ManifestSecret
         /// Nil when it is not shared.
         let sharing: SharingPolicy.SharingKey?
         /// As the manifest lists them.
@@ -25,13 +24,11 @@ struct MirrorImageTable {
             self.manifest = SHA256.hash(bytes)
             self.repository = repository
             self.sharing = sharing
-            document = bytes
+            secret = LayerKey.ManifestSecret(host: repository.registry, manifest: bytes)
             layers = manifest.layers
             var seen: Set<Digest> = []
             blobs = ([manifest.config] + manifest.layers).filter { $0.size > 0 && seen.insert($0.digest).inserted }
         }
-
-        func key(of blob: Digest) -> LayerKey { LayerKey(host: repository.registry, blob, manifest: document) }
     }
 
     private struct Location: Hashable {
@@ -45,8 +42,6 @@ struct MirrorImageTable {
     }
 
     static let maxImages = 256
-    /// Limit of the bytes of their manifests. Most have a few KiB, and a tenant's may have 4 MiB.
-    static let maxDocumentBytes = 16 << 20
     /// Limit of grants. A node pulls from fewer repositories in ten minutes.
     static let maxGrants = 1024
     /// Limit of places of blobs: 256 images of 64 blobs.
@@ -74,8 +69,7 @@ struct MirrorImageTable {
         }
         images[image.manifest] = image
         images[image.manifest]?.lastUsed = now
-        while images.count > Self.maxImages
-            || images.values.reduce(0, { $0 + $1.document.count }) > Self.maxDocumentBytes,
+        while images.count > Self.maxImages,
             let oldest = images.values.min(by: { ($0.lastUsed, $0.manifest) < ($1.lastUsed, $1.manifest) })
         {
             images[oldest.manifest] = nil

@@ -43,8 +43,10 @@ extension MirrorService {
         let reader: BlobStream.Reader = try downloads.join(
             blob, of: request.reference.name, from: offset,
             isCached: { !replacesCached && dependencies.cache.stored(blob) != nil },
-            fetch: { [self] stream throws(MirrorDownloads.Failure) in
-                do { try await fetch(request, into: stream) } catch { throw report(error, request) }
+            fetch: { [self] stream, avoidsPeers throws(MirrorDownloads.Failure) in
+                do { try await fetch(request, into: stream, avoidsPeers: avoidsPeers) } catch {
+                    throw report(error, request)
+                }
             }, linger: { [self] in await handOver($0, request) })
         let waitingSince = Monitor<ContinuousClock.Instant?>(nil)
         return { [self] range, offset in
@@ -75,9 +77,8 @@ extension MirrorService {
         return buffer.bytes.first
     }
 
-    private func fetch(_ request: BlobRequest, into stream: BlobStream) async throws {
+    private func fetch(_ request: BlobRequest, into stream: BlobStream, avoidsPeers: Bool) async throws {
         let (blob, cache, spools) = (request.blob, dependencies.cache, dependencies.spools)
-        let avoidsPeers: Bool = downloads.avoidsPeers(.init(blob: blob.digest, repository: request.reference.name))
         let name: (key: LayerKey, ignoresRanges: Bool)? = avoidsPeers ? nil : await name(of: request)
         var source: PieceSource = source(for: request, peers: name == nil ? nil : dependencies.cluster)
         source.ignoresRanges = name?.ignoresRanges == true

@@ -25,7 +25,7 @@ extension MirrorService: LocalBlobs {
                 try await self.sampledKey(of: request.blob, in: image, request.access.client)
             }
         }
-        return (sampled?.key ?? image.key(of: request.blob.digest), sampled?.ignoresRanges == true)
+        return (sampled?.key ?? image.secret.key(of: request.blob.digest), sampled?.ignoresRanges == true)
     }
 
     /// The key that all images with this layer have, if there is one. Throws if the repository does not serve the layer to
@@ -77,7 +77,7 @@ extension MirrorService: LocalBlobs {
                 return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
             }
         }
-        for blob in own { share(blob, key: image.key(of: blob.digest)) }
+        for blob in own { share(blob, key: image.secret.key(of: blob.digest)) }
         for layer in layers where layer.descriptor.size > BlobCache.smallSize && own.contains(layer.descriptor) {
             guard let sample = await sample(of: layer.descriptor, for: image.repository) else { continue }
             share(layer.descriptor, key: LayerKey(host: image.repository.registry, layer, sample: sample))
@@ -92,7 +92,8 @@ extension MirrorService: LocalBlobs {
 
     /// Withdraws the names that come from an image's manifest.
     func withdraw(_ image: MirrorImageTable.Image) {
-        let keys: [LayerKey] = image.blobs.map { image.key(of: $0.digest) }
+        guard image.sharing != nil else { return }
+        let keys: [LayerKey] = image.blobs.map { image.secret.key(of: $0.digest) }
         let key: ManifestKey? = image.sharing?.key
         let ids: [WireID] = [.partSet(image.manifest, key: key), .layers(image.manifest, key: key)]
         for id in ids + keys.map({ .layers($0.name, key: $0.key) }) {

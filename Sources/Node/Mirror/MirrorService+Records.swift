@@ -74,12 +74,12 @@ extension MirrorService {
     }
 
     /// Remembers a shared image over restarts.
-    func remember(_ image: MirrorImageTable.Image) async {
+    func remember(_ image: MirrorImageTable.Image, manifest: [UInt8]) async {
         let name: String = image.repository.name
         // An image that is public only by the settings is not recorded as public, since the settings may be others at
         // the next start.
         let isPublic = image.sharing?.key == nil && dependencies.sharing.policy(of: name) == .byCredentials
-        let record = ImageRecords.Record(name: name, isPublic: isPublic, manifest: image.document)
+        let record = ImageRecords.Record(name: name, isPublic: isPublic, manifest: manifest)
         await write { [records = dependencies.records] in try records.write(record) }
     }
 

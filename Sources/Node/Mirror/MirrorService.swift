@@ -5,6 +5,7 @@ import Concurrency
 import Downloads
 import HTTPServing
 import HTTPTransfer
+import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
@@ -167,7 +168,7 @@ final class MirrorService: HTTPResponder {
             await forget(old.manifest)
         }
         guard image.sharing != nil else { return }
-        await remember(image)
+        await remember(image, manifest: found.bytes)
         await shareBlobs(of: image.manifest)
     }
 
@@ -255,7 +256,7 @@ final class MirrorService: HTTPResponder {
         }
         // A request that was cancelled while the blob was being hashed must not download it again.
         if Task.isCancelled { throw .failed(.stopping) }
-        await dependencies.disk.run { [clientSpace] in clientSpace.noteServing(blob, from: range.lowerBound) }
+        clientSpace.expect(blob, from: range.lowerBound)
         let source: MirrorBytes.Source
         do throws(MirrorDownloads.Refusal) {
             source = try download(request, from: range.lowerBound, replacesCached: stored != nil)
@@ -269,10 +270,13 @@ final class MirrorService: HTTPResponder {
     }
 
     private func source(_ stored: StoredBlob) -> MirrorBytes.Source {
-        { [cache = dependencies.cache] range, _ in
-            guard let (file, _) = await stored.piece(Int(range.lowerBound / LayerPieces.size)) else {
+        let opened = Monitor<File?>(nil)
+        return { [cache = dependencies.cache] range, _ in
+            let number = Int(range.lowerBound / LayerPieces.size)
+            guard let (file, _) = await stored.piece(number, in: opened.withLock { $0 }) else {
                 throw MirrorDownloads.Failure.disk
             }
+            opened.withLock { $0 = file }
             cache.noteUse(of: stored.blob.digest)
             return .piece(.file(file))
         }
@@ -282,8 +286,9 @@ final class MirrorService: HTTPResponder {
         async throws -> MirrorBytes
     {
         try await MirrorBytes(range, dependencies.disk) { [clientSpace, disk = dependencies.disk] wanted, offset in
-            await disk.run { clientSpace.noteServing(blob, from: offset) }
-            return try await source(wanted, offset)
+            let supply: MirrorBytes.Supply = try await source(wanted, offset)
+            await disk.run { clientSpace.makeRoom(for: blob, from: offset) }
+            return supply
         }
     }
 

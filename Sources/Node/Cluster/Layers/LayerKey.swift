@@ -21,9 +21,17 @@ package struct LayerKey: Hashable, Sendable {
         secret = SHA256.hash(Array("chunkd layer key 1\0\(host)\0".utf8) + names + sample)
     }
 
-    /// The key of a blob whose sample cannot or must not be used. Only nodes that have the manifest can derive it.
-    package init(host: String, _ blob: Digest, manifest: [UInt8]) {
-        secret = SHA256.hash(Array("chunkd blob key 1\0\(host)\0".utf8) + blob.rawBytes + manifest)
+    /// Derives the keys of blobs whose samples cannot or must not be used. Only nodes that have the manifest can do that.
+    package struct ManifestSecret: Sendable {
+        private let secret: Digest
+
+        package init(host: String, manifest: [UInt8]) {
+            secret = SHA256.hash(Array("chunkd manifest secret 1\0\(host)\0".utf8) + manifest)
+        }
+
+        package func key(of blob: Digest) -> LayerKey {
+            LayerKey(secret: SHA256.hash(Array("chunkd blob key 1\0".utf8) + secret.rawBytes + blob.rawBytes))
+        }
     }
 
     /// The end of the compressed layer, which depends on all that precedes it.

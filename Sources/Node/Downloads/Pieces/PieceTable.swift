@@ -113,6 +113,7 @@ package final class PieceTable: Sendable {
     var locationsFromPeers: [Int: Location] {
         state.withLock { state in state.locations.filter { state.deliveries[$0.key] != nil } }
     }
+    var generation: Int { state.withLock { $0.generation } }
     var pace: OriginPace { state.withLock { $0.pace } }
     func state(of number: Int) -> PieceState { state.withLock { $0[number] } }
     func isRequested(_ number: Int) -> Bool { state.withLock { number < $0.requested } }

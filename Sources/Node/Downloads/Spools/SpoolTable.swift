@@ -73,14 +73,20 @@ package final class SpoolTable: Sendable {
     ) -> LayerSpool {
         if spools.withLock({ $0.values.reduce(blob.size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
         defer { dropExpired() }
-        let new = LayerSpool(
-            blob, key: key ?? LayerKey(secret: SHA256.hash((0..<16).map { _ in UInt8.random(in: 0...255) })),
-            from: source, budget: budget, draft: draft ?? { [budget] in try BlobDraft(unnamedIn: budget.directory) })
+        func make(_ key: LayerKey?) -> LayerSpool {
+            LayerSpool(
+                blob, key: key ?? LayerKey(secret: SHA256.hash((0..<16).map { _ in UInt8.random(in: 0...255) })),
+                from: source, budget: budget, draft: draft ?? { [budget] in try BlobDraft(unnamedIn: budget.directory) }
+            )
+        }
         return spools.withLock { spools in
-            let known: LayerSpool? = spools[new.parts.id]
-            let spool: LayerSpool = known.flatMap { !$0.isLost && $0.table.blob.size == blob.size ? $0 : nil } ?? new
+            var spool: LayerSpool = make(key)
+            if let known: LayerSpool = spools[spool.parts.id], !known.isLost {
+                // If two manifests give different sizes for the blob, one of them is wrong.
+                spool = known.table.blob.size == blob.size ? known : make(nil)
+            }
             spool.begin(use)
-            spools[new.parts.id] = spool
+            spools[spool.parts.id] = spool
             return spool
         }
     }

@@ -261,9 +261,11 @@ package final class BlobCache: StoredParts.Store {
     /// Evicts the least recently used blobs that have been unused for `age`, until `bytes` are freed. Beyond the quota,
     /// any age will do. Returns the bytes freed.
     @discardableResult
-    package func shrink(by bytes: UInt64, unusedFor age: Duration, sparing spared: Digest? = nil) -> UInt64 {
+    package func shrink(
+        by bytes: UInt64, unusedFor age: Duration, sparing isSpared: (Descriptor) -> Bool = { _ in false }
+    ) -> UInt64 {
         var freed: UInt64 = 0
-        for entry in state.withLock({ $0.evictable }) where freed < bytes && entry.stored.blob.digest != spared {
+        for entry in state.withLock({ $0.evictable }) where freed < bytes && !isSpared(entry.stored.blob) {
             if self.bytes <= quota, entry.wasUsed(within: age) { continue }
             evict(entry)
             freed += entry.size

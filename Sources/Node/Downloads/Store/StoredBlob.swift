@@ -59,10 +59,11 @@ package final class StoredBlob: Sendable {
     }
 
     /// An intact piece, and the file that has it. Nil unless the blob is verified.
-    package func piece(_ number: Int) async -> (file: File, bytes: [UInt8])? {
+    /// - Parameter file: that of an earlier piece, which outlasts the blob's eviction.
+    package func piece(_ number: Int, in file: File? = nil) async -> (file: File, bytes: [UInt8])? {
         guard let expected: PieceChecksum = checksums.withLock({ $0?[number] }) else { return nil }
         return await work.run { [self] in
-            guard let piece = read(LayerPieces.range(of: number, in: blob.size)) else { return nil }
+            guard let piece = read(LayerPieces.range(of: number, in: blob.size), in: file) else { return nil }
             if PieceChecksum(piece.bytes) == expected { return piece }
             onLoss(self)
             return nil
@@ -70,9 +71,9 @@ package final class StoredBlob: Sendable {
     }
 
     /// Bytes that are not verified. It blocks.
-    package func read(_ range: Range<UInt64>) -> (file: File, bytes: [UInt8])? {
+    package func read(_ range: Range<UInt64>, in opened: File? = nil) -> (file: File, bytes: [UInt8])? {
         do throws(SystemError) {
-            let file: File = try open()
+            let file: File = if let opened { opened } else { try open() }
             if try file.size() == blob.size { return (file, try file.bytes(at: range.lowerBound, count: range.count)) }
         } catch {
             if error.errno != ENOENT { ToleratedErrors.note("cannot read a stored blob", error) }

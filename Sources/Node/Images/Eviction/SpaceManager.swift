@@ -101,7 +101,7 @@ package final class SpaceManager {
         guard let outlook: Outlook = await outlook(), outlook.excess > 0 else { return setSpaceLow(nil) }
         if outlook.isScarce, dependencies.registry.dropTemporaryCopies(onlyOptional: true) { return }
         // Copies for peers are optional, however recently they were used.
-        if outlook.isScarce, await shrinkMirror(outlook.marks.minimum - outlook.expected, .zero) > 0 { return }
+        if outlook.isLow, await shrinkMirror(outlook.marks.minimum - outlook.free, .zero) > 0 { return }
         // An alarm is raised only right after an attempt.
         guard !isEvicting, !isPaused(outlook) || outlook.isLow && !isSpaceLow else { return }
         isEvicting = true

@@ -182,9 +182,9 @@ struct ImagePuller {
         // Sampled keys are those of the requested repository.
         let areSampled: Bool = layers.allSatisfy { manifest.layerKeys[$0.pair] != nil }
         let origin: Reference = areSampled ? manifest.request.reference : manifest.reference
-        let named: [(blob: Descriptor, key: LayerKey)] = layers.map { layer in
-            let key = LayerKey(host: origin.registry, layer.descriptor.digest, manifest: manifest.bytes)
-            return (layer.descriptor, manifest.layerKeys[layer.pair] ?? key)
+        let secret = LayerKey.ManifestSecret(host: origin.registry, manifest: manifest.bytes)
+        let named: [(blob: Descriptor, key: LayerKey)] = layers.map {
+            ($0.descriptor, manifest.layerKeys[$0.pair] ?? secret.key(of: $0.descriptor.digest))
         }
         return await spools.join(named, from: puller.source(origin, for: nil, peers: dependencies.cluster))
     }
