@@ -86,7 +86,12 @@ extension TransferFaultTests {
             let routes = DownloadContext(copies: [
                 layer.diffID: [try stored.hold(layer, on: holder, for: node, key: key, asked: asked)]
             ])
-            try #require(await PullTests.isKnown(holder, to: node))
+            try #require(
+                await Wait.eventually(.seconds(20)) {
+                    node.cluster.view.state.withLock { state in
+                        state.index.records(of: holder.cluster.own).contains { $0.record.state == .complete }
+                    }
+                })
             if fault == .backoff {
                 node.cluster.transfers.skipped.withLock {
                     $0.note(.stalled, of: holder.cluster.own, in: image.repository.name, now: node.cluster.view.now)

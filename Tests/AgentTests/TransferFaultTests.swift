@@ -196,6 +196,8 @@ import Testing
         var damaged: [UInt8] = image.blobs[1]
         damaged[Self.size - 1] ^= 1
         try await peer.hold(image, as: damaged, for: node)
+        // The mirror has sent the first piece by then, so it cuts its response, and the client tries again.
+        if node.kind == .mirrorBlob { await #expect(throws: TransferError.self) { try await node.download(image) } }
         #expect(try await node.download(image))
         let (cluster, name) = (node.rig.cluster, peer.rig.cluster.own)
         let skipped: Set<NodeName> = cluster.transfers.skipped.withLock {
