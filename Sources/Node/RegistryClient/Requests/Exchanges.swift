@@ -354,7 +354,9 @@ extension RegistryClient {
             if error.code == .certificate {
                 failure = configuration.explaining(certificateError: failure, at: settingsKey, of: call)
             }
-            throw CallFailure(error: failure, origin: origin, isRetriable: error.isTransient)
+            // The repository's open circuit would refuse a retry, and its error would replace this one.
+            let isGivenUp: Bool = error.code == .progressTimeout && withHealth(origin, call.repository) { $0.isOpen }
+            throw CallFailure(error: failure, origin: origin, isRetriable: error.isTransient && !isGivenUp)
         }
         return try judge(call, chain.current, result, ContinuousClock.now - started)
     }
