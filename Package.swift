@@ -29,7 +29,8 @@ let busy: Set = [
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
-    "Settings", "Downloads", "Images", "Indexer", "Issuer", "PKI", "Kubernetes", "Catalogue",
+    "Settings", "Downloads", "ImageState", "LayerPulls", "Prefetching", "Eviction", "Images", "Indexer", "Issuer",
+    "PKI", "Kubernetes", "Catalogue",
 ]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
@@ -236,21 +237,47 @@ let package = Package(
                 "LinuxSystem", "OCISpec", "RegistryClient", logging,
             ]),
         ours(
+            "ImageState",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec",
+                "RegistryClient", "Telemetry", logging,
+            ]),
+        ours(
+            "LayerPulls",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity", "LazyIndex",
+                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
+            ]),
+        ours(
+            "Prefetching",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling",
+                "Fetching", "HTTPTransfer", "ImageState", "Integrity", "LayerPulls", "LinuxSystem", "OCISpec",
+                "RegistryClient", "Settings", "Telemetry", logging,
+            ]),
+        ours(
+            "Eviction",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "ImageState", "LinuxSystem", "OCISpec", "Prefetching", "RegistryClient",
+                "Settings", "Telemetry", logging,
+            ]),
+        ours(
             "Images",
             [
                 "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
-                "Downloads",
-                "FairShare",
-                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
-                "Gossip", "OCISpec", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
+                "Downloads", "Eviction", "FairShare", "FetchScheduling", "Fetching", "Gossip", "HTTPTransfer",
+                "ImageFormat", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec",
+                "Prefetching", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Mirror",
             [
                 "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FetchScheduling",
                 "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
-                "Telemetry", logging,
-                nioCore,
+                "Telemetry", logging, nioCore,
             ]),
         ours(
             "Issuer",
@@ -265,10 +292,10 @@ let package = Package(
         ours(
             "Agent",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling",
-                "Fetching", "HTTPServing", "HTTPTransfer", "Images", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec",
-                "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging,
-                "ChartPrograms", "Downloads", "Indexer", "Integrity", "Issuer", nioCore,
+                "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "Downloads", "Eviction", "FetchScheduling", "Fetching", "HTTPServing", "HTTPTransfer", "ImageState",
+                "Images", "Indexer", "Issuer", "LayerPulls", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI",
+                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging, nioCore,
             ]),
 
         // Snapshotter: the plugins of containerd and the kubelet, and what sets up a node for them.
@@ -347,11 +374,10 @@ let package = Package(
             "AgentTests",
             [
                 "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
-                "ControlAPI", "Downloads", "FetchScheduling", "Fetching", "Gossip", "HTTPServing", "HTTPTransfer",
-                "ImageFormat",
-                "Images", "Indexer", "Integrity", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork",
-                "PeerTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
-                nioCore, nioPosix,
+                "ControlAPI", "Downloads", "Eviction", "FetchScheduling", "Fetching", "Gossip", "HTTPServing",
+                "HTTPTransfer", "ImageFormat", "ImageState", "Images", "Indexer", "Integrity", "LayerPulls",
+                "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Prefetching",
+                "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkCore", "LinuxSystem", grdb]),
         tests(
@@ -371,7 +397,7 @@ let package = Package(
             "ClusterTests",
             [
                 "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "FetchScheduling", "Fetching", "Gossip",
-                "ImageFormat", "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
+                "ImageFormat", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
                 "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
@@ -396,6 +422,9 @@ let package = Package(
                 "ChunkCore", "ContainerTestSupport", "Containerd", "ControlAPI", "ImageFormat", "Integrity",
                 "LinuxSystem", "OCISpec", "PKI", "Snapshotter", "TestSupport", protobuf,
             ]),
+        tests(
+            "EvictionTests",
+            ["Catalogue", "ChunkCore", "ControlAPI", "Eviction", "Integrity", "LinuxSystem", "Settings"]),
         tests(
             "FetchingTests",
             [
@@ -428,10 +457,16 @@ let package = Package(
             ]),
         tests("ImageFormatTests", ["ChunkCore", "ImageFormat", "LinuxSystem", "TestSupport"]),
         tests(
+            "ImageStateTests",
+            [
+                "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageFormat", "ImageState", "Integrity",
+                "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport", logging,
+            ]),
+        tests(
             "ImagesTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageFormat",
-                "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Settings",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageState",
+                "Images", "Integrity", "LinuxSystem", "OCISpec", "Prefetching", "RegistryClient", "Settings",
                 "TestSupport", logging,
             ]),
         tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
@@ -446,6 +481,9 @@ let package = Package(
                 "TestSupport", "Zstandard", protobuf,
             ]),
         tests(
+            "LayerPullsTests",
+            ["Concurrency", "ControlAPI", "LayerPulls", "LinuxSystem", "RegistryClient", "TestSupport"]),
+        tests(
             "LazyIndexTests",
             [
                 "ChunkCore", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
@@ -456,8 +494,7 @@ let package = Package(
             "MirrorTests",
             [
                 "ChunkCore", "Concurrency", "Downloads", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem",
-                "Mirror",
-                "OCISpec", "TestSupport", nioCore, nioPosix,
+                "Mirror", "OCISpec", "TestSupport", nioCore, nioPosix,
             ]),
         tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
         tests("OCISpecTests", ["ChunkCore", "OCISpec", "TestSupport"]),

@@ -14,7 +14,9 @@ import Testing
 
 @testable import Cluster
 @testable import Downloads
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 
 @Suite("Files of models that several nodes pull", .timeLimit(.minutes(3))) struct FilePullTests {
     private let cluster: PullTests

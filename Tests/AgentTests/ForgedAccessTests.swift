@@ -15,6 +15,7 @@ import Testing
 
 @testable import Agent
 @testable import Cluster
+@testable import ImageState
 @testable import Images
 
 /// Digests are no secrets: docs/operate/security.md, "Names and content".

@@ -12,8 +12,11 @@ import Testing
 
 @testable import Agent
 @testable import Cluster
+@testable import Eviction
 @testable import Fetching
+@testable import ImageState
 @testable import Images
+@testable import Prefetching
 
 @Suite struct RetentionSegmentTests {
     @Test(arguments: [1, 2, 37, 63, 64, 65, 300, 2_049])

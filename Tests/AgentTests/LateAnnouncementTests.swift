@@ -10,7 +10,9 @@ import Testing
 
 @testable import Cluster
 @testable import Downloads
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 
 /// The holder's periodic announcements are stopped, so each test is inside the window before the next one.
 @Suite("Content that a peer has not announced yet", .timeLimit(.minutes(3))) struct LateAnnouncementTests {

@@ -17,7 +17,9 @@ import Testing
 @testable import Agent
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import ImageState
 @testable import Images
+@testable import Prefetching
 
 @Suite(.serialized, .timeLimit(.minutes(5))) struct LearnedTraceTests {
     private typealias Node = SeededCluster.Node

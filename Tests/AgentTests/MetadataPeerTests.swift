@@ -17,7 +17,10 @@ import Testing
 @testable import Cluster
 @testable import Downloads
 @testable import Fetching
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
+@testable import Prefetching
 
 @Suite("Metadata of images among peers", .timeLimit(.minutes(3))) struct MetadataPeerTests {
     private let directory: TemporaryDirectory

@@ -20,6 +20,7 @@ import Testing
 @testable import Downloads
 @testable import Fetching
 @testable import Images
+@testable import LayerPulls
 @testable import Mirror
 @testable import RegistryClient
 

@@ -5,6 +5,7 @@ import Testing
 
 @testable import Agent
 @testable import ControlAPI
+@testable import ImageState
 @testable import Images
 
 /// Images named as `chunkctl images` prints them, and removed one by one.

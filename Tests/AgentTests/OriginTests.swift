@@ -2,6 +2,7 @@ import ChunkCore
 import ControlAPI
 import Fetching
 import Glibc
+import ImageState
 import Images
 import Integrity
 import LinuxSystem

@@ -11,6 +11,7 @@ import Testing
 @testable import Agent
 @testable import AgentTelemetry
 @testable import ControlAPI
+@testable import ImageState
 @testable import Images
 @testable import Mirror
 

@@ -17,6 +17,7 @@ import Testing
 @testable import Cluster
 @testable import Downloads
 @testable import Images
+@testable import LayerPulls
 @testable import Mirror
 
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {

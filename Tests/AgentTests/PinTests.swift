@@ -7,6 +7,7 @@ import Testing
 
 @testable import Agent
 @testable import Fetching
+@testable import ImageState
 @testable import Images
 
 @Suite("Pinned images", .timeLimit(.minutes(2)))

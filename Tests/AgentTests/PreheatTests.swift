@@ -11,6 +11,7 @@ import Testing
 
 @testable import Agent
 @testable import Downloads
+@testable import Eviction
 @testable import Images
 
 @Suite("Preheating", .timeLimit(.minutes(2)))

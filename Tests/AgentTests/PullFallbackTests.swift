@@ -9,7 +9,9 @@ import Testing
 
 @testable import Agent
 @testable import ControlAPI
+@testable import ImageState
 @testable import Images
+@testable import Prefetching
 
 @Suite("Pulls that chunkd cannot serve", .timeLimit(.minutes(2)))
 struct PullFallbackTests {

@@ -18,7 +18,9 @@ import Testing
 @testable import Concurrency
 @testable import Downloads
 @testable import Fetching
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 @testable import OCISpec
 @testable import RegistryClient
 

@@ -15,7 +15,9 @@ import Zstandard
 @testable import AgentTelemetry
 @testable import Cluster
 @testable import Downloads
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 @testable import RegistryClient
 
 /// A layer that a peer has only as chunks.

@@ -11,7 +11,9 @@ import Testing
 
 @testable import Cluster
 @testable import Downloads
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 
 @Suite("Downloads of layers that the gate has", .timeLimit(.minutes(3))) struct RepeatedDownloadTests {
     private func withLayer(of size: Int, _ body: (PullRig, OCIImage, OCISpec.OCIImage.Layer) async throws -> Void)

@@ -10,6 +10,8 @@ import Testing
 
 @testable import Agent
 @testable import Cluster
+@testable import Eviction
+@testable import ImageState
 @testable import Images
 
 /// A new process with images that are mounted already: a real registry, a gate in memory.

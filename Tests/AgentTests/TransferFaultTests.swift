@@ -14,7 +14,9 @@ import Testing
 @testable import AgentTelemetry
 @testable import Cluster
 @testable import Downloads
+@testable import ImageState
 @testable import Images
+@testable import LayerPulls
 @testable import RegistryClient
 
 @Suite("Each fault in each kind of transfer", .serialized, .timeLimit(.minutes(3))) struct TransferFaultTests {

@@ -1,8 +1,10 @@
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Eviction
 import Fetching
 import Glibc
+import ImageState
 import Images
 import LinuxSystem
 import Settings

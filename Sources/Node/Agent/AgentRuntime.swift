@@ -6,10 +6,13 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Downloads
+import Eviction
 import FetchScheduling
 import Fetching
 import HTTPServing
+import ImageState
 import Images
+import LayerPulls
 import LazyIndex
 import LinuxSystem
 import Logging

@@ -1,6 +1,8 @@
 import Concurrency
 import Fetching
+import ImageState
 import Images
+import LayerPulls
 import RegistryClient
 import Settings
 

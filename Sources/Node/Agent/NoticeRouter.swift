@@ -1,6 +1,8 @@
 import AgentTelemetry
 import ControlAPI
+import Eviction
 import Fetching
+import ImageState
 import Images
 import Logging
 import RegistryClient

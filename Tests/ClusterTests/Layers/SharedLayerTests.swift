@@ -11,7 +11,7 @@ import Testing
 import Zstandard
 
 @testable import Cluster
-@testable import Images
+@testable import LayerPulls
 
 @Suite("Layers are shared by themselves") struct SharedLayerTests {
     private static func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }

@@ -3,6 +3,7 @@ import Concurrency
 import ControlAPI
 import FoundationEssentials
 import HTTPServing
+import ImageState
 import Images
 import LinuxSystem
 import Logging

@@ -1,6 +1,7 @@
 import AgentTelemetry
 import Cluster
 import HTTPServing
+import ImageState
 import Images
 import Logging
 import Mirror

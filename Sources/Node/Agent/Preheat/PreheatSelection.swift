@@ -1,3 +1,4 @@
+import ImageState
 import Images
 import OCISpec
 import Settings

@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Fetching
+import ImageState
 import Images
 import Settings
 import Synchronization

@@ -1,7 +1,9 @@
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Eviction
 import FetchScheduling
+import ImageState
 import Images
 import LinuxSystem
 import Logging

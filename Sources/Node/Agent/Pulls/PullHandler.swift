@@ -4,6 +4,7 @@ import Concurrency
 import ControlAPI
 import Fetching
 import HTTPTransfer
+import ImageState
 import Images
 import LinuxSystem
 import Logging

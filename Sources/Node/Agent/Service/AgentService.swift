@@ -4,6 +4,7 @@ import ChunkCore
 import Cluster
 import ControlAPI
 import Fetching
+import ImageState
 import Images
 import LinuxSystem
 import Mirror

@@ -4,6 +4,8 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Eviction
+import ImageState
 import Images
 import LinuxSystem
 import Mirror

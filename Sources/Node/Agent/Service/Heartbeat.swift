@@ -1,5 +1,6 @@
 import ControlAPI
 import Downloads
+import ImageState
 import Images
 import OCISpec
 import RegistryClient

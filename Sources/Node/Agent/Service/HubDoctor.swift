@@ -1,6 +1,7 @@
 import Catalogue
 import Concurrency
 import ControlAPI
+import ImageState
 import Images
 import OCISpec
 import RegistryClient

@@ -1,6 +1,8 @@
 import AgentTelemetry
 import ChunkCore
 import ControlAPI
+import Eviction
+import ImageState
 import Images
 import Logging
 import Telemetry

@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChunkCore
 import Concurrency
 import ControlAPI
+import ImageState
 import Images
 import LinuxSystem
 import Logging

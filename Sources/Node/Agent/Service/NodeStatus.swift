@@ -3,7 +3,9 @@ import ChartPrograms
 import ChunkCore
 import Cluster
 import ControlAPI
+import Eviction
 import Fetching
+import ImageState
 import Images
 import LinuxSystem
 import Mirror

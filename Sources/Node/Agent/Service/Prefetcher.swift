@@ -4,8 +4,10 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Eviction
 import FetchScheduling
 import Fetching
+import ImageState
 import Images
 import LinuxSystem
 import OCISpec

@@ -4,6 +4,7 @@ import Concurrency
 import ControlAPI
 import FetchScheduling
 import Fetching
+import ImageState
 import Images
 import OCISpec
 

@@ -1,6 +1,7 @@
 import ChunkCore
 import ControlAPI
 import Fetching
+import ImageState
 import Images
 import Mirror
 

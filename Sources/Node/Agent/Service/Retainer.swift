@@ -1,5 +1,6 @@
 import ChunkCore
 import ControlAPI
+import ImageState
 import Images
 import LinuxSystem
 import OCISpec

@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChunkCore
 import ControlAPI
 import Fetching
+import ImageState
 import Images
 import LinuxSystem
 import OCISpec

@@ -2,6 +2,7 @@ import Catalogue
 import ChunkCore
 import ControlAPI
 import Fetching
+import ImageState
 import Images
 import LinuxSystem
 import Logging

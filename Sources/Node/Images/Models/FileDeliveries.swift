@@ -3,9 +3,12 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Eviction
 import Fetching
 import Glibc
+import ImageState
 import Integrity
+import LayerPulls
 import LinuxSystem
 import Logging
 import OCISpec

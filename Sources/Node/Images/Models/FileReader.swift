@@ -1,6 +1,7 @@
 import ChunkCore
 import Concurrency
 import Integrity
+import LayerPulls
 import LinuxSystem
 import Synchronization
 

@@ -4,8 +4,11 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Downloads
+import Eviction
 import Fetching
+import ImageState
 import Integrity
+import LayerPulls
 import LinuxSystem
 import Logging
 import OCISpec
@@ -19,6 +22,13 @@ struct ModelGrant: Sendable {
     fileprivate init(_ manifest: ResolvedManifest) { reference = manifest.request.reference }
 
     func covers(_ manifest: ResolvedManifest) -> Bool { reference == manifest.request.reference }
+}
+
+extension ResolvedManifest {
+    var modelGrant: ModelGrant? {
+        get { proofs.model as? ModelGrant }
+        set { proofs.model = newValue }
+    }
 }
 
 /// Gives the gate the files of a model, and decides which of its stored files the model may use.

@@ -3,6 +3,7 @@ import ChunkCore
 import Concurrency
 import ControlAPI
 import Fetching
+import ImageState
 import Integrity
 import LinuxSystem
 import Logging

@@ -5,8 +5,11 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Downloads
+import Eviction
 import FetchScheduling
 import Fetching
+import ImageState
+import LayerPulls
 import Logging
 import OCISpec
 import RegistryClient

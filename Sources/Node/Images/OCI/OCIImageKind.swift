@@ -3,6 +3,8 @@ import ChunkCore
 import Concurrency
 import Fetching
 import ImageFormat
+import ImageState
+import LayerPulls
 import LinuxSystem
 import OCISpec
 import RegistryClient

@@ -1,11 +1,15 @@
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Eviction
 import Fetching
+import ImageState
 import Integrity
+import LayerPulls
 import LinuxSystem
 import Logging
 import OCISpec
+import Prefetching
 import Settings
 
 /// Ends chunkd's part in a pull for containers.

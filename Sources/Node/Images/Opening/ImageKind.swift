@@ -1,8 +1,7 @@
 import Fetching
+import ImageState
+import LayerPulls
 import LinuxSystem
-
-/// Receives the compressed bytes that were downloaded, and those of all missing layers.
-package typealias PullProgress = @Sendable (_ done: UInt64, _ total: UInt64) -> Void
 
 /// The steps of opening one image that depend on its kind, in the order in which `ImageOpener` takes them.
 protocol ImageKind: Sendable {

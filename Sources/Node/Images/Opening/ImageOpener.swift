@@ -5,12 +5,16 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Downloads
+import Eviction
 import FetchScheduling
 import Fetching
 import Glibc
+import ImageState
+import LayerPulls
 import LazyIndex
 import LinuxSystem
 import OCISpec
+import Prefetching
 import Telemetry
 
 /// Has the gate open an image of any kind, and tells the fetch engine, the catalogue and peers about it.

@@ -8,7 +8,9 @@ import ControlAPI
 import FetchScheduling
 import Fetching
 import HTTPTransfer
+import ImageState
 import Integrity
+import LayerPulls
 import LinuxSystem
 import OCISpec
 import RegistryClient

@@ -5,7 +5,9 @@ import FetchScheduling
 import Fetching
 import HTTPTransfer
 import ImageFormat
+import ImageState
 import Integrity
+import LayerPulls
 import LazyIndex
 import OCISpec
 import RegistryClient
@@ -44,7 +46,7 @@ package final class OriginChallenge: Sendable {
     static func isPending(for manifest: ResolvedManifest) -> Bool {
         guard manifest.request.requester?.isExclusive == true else { return false }
         if manifest.isModel, manifest.allLayers.allSatisfy(\.isFile) { return false }
-        return manifest.originProof?.reference != manifest.request.reference
+        return (manifest.proofs.origin as? Proof)?.reference != manifest.request.reference
     }
 
     /// Throws unless the requested repository of a pulled image serves its data to its requester.
@@ -68,7 +70,7 @@ package final class OriginChallenge: Sendable {
             }
         }
         var checked: ResolvedManifest = manifest
-        if only == nil { checked.originProof = Proof(reference: origin) }
+        if only == nil { checked.proofs.origin = Proof(reference: origin) }
         return checked
     }
 

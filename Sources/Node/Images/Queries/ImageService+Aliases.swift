@@ -1,5 +1,6 @@
 import ChunkCore
 import Concurrency
+import ImageState
 import LinuxSystem
 import OCISpec
 import RegistryClient

@@ -2,8 +2,10 @@ import AgentTelemetry
 import Catalogue
 import ChunkCore
 import ControlAPI
+import Eviction
 import FetchScheduling
 import Fetching
+import ImageState
 import Logging
 import OCISpec
 import Telemetry

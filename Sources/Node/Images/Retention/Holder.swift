@@ -2,9 +2,11 @@ import Catalogue
 import ChunkCore
 import Cluster
 import Concurrency
+import Eviction
 import Fetching
 import Foundation
 import Gossip
+import ImageState
 import LinuxSystem
 import RegistryClient
 import RetentionPlan

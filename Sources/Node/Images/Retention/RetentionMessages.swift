@@ -2,6 +2,7 @@ import Catalogue
 import ChunkCore
 import Cluster
 import Foundation
+import ImageState
 import Integrity
 import OCISpec
 import RetentionPlan

@@ -1,8 +1,11 @@
 import Catalogue
 import ChunkCore
 import Cluster
+import Eviction
 import FetchScheduling
 import Fetching
+import ImageState
+import LayerPulls
 import LinuxSystem
 import OCISpec
 import RegistryClient

@@ -3,6 +3,7 @@ import Cluster
 import Concurrency
 import Foundation
 import Gossip
+import ImageState
 import LinuxSystem
 import RetentionPlan
 import Settings

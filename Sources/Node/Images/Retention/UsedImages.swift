@@ -2,8 +2,11 @@ import Catalogue
 import ChunkCore
 import Cluster
 import Fetching
+import ImageState
+import LayerPulls
 import LinuxSystem
 import OCISpec
+import Prefetching
 
 /// Describes the images that this node uses, as offers to holders.
 @ImageActor

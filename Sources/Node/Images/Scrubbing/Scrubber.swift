@@ -4,6 +4,7 @@ import Concurrency
 import ControlAPI
 import Fetching
 import Glibc
+import ImageState
 import LinuxSystem
 import Logging
 import Settings

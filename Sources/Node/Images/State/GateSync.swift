@@ -3,10 +3,13 @@ import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
+import Eviction
 import Fetching
+import ImageState
 import LinuxSystem
 import Logging
 import OCISpec
+import Prefetching
 
 /// Takes over the gate's images after a connection, follows chunksnap's mounts, and reopens images that cannot be served.
 @ImageActor

@@ -3,6 +3,7 @@ import ChunkCore
 import Concurrency
 import FetchScheduling
 import Fetching
+import ImageState
 import LinuxSystem
 import Logging
 import OCISpec

@@ -1,5 +1,6 @@
 import ChunkCore
 import Fetching
+import ImageState
 import Integrity
 import OCISpec
 import RegistryClient

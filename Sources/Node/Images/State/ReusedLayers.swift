@@ -2,6 +2,7 @@ import Catalogue
 import ChunkCore
 import Concurrency
 import Fetching
+import ImageState
 import Logging
 import OCISpec
 import RegistryClient

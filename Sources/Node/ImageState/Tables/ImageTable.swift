@@ -1,0 +1,106 @@
+import Catalogue
+import ChunkCore
+import Concurrency
+import LinuxSystem
+import OCISpec
+
+/// The images that the gate has, as far as the agent knows.
+@ImageActor
+package final class ImageTable {
+    /// The last known state of an image in the gate.
+    package struct State {
+        package var info: GateProtocol.ImageInfo
+        /// The names of all its blobs. `info` of an unserved image lacks some blobs.
+        package var names: [Digest]
+        /// Empty until its manifest has been read.
+        package var keys: [BlobKey]
+        /// Whether it is known how to fetch its chunks.
+        package var isDescribed: Bool
+        /// Whether its readers are refused, since it is not known how to fetch its chunks.
+        package var isUnserved: Bool = false
+        /// The best of its repositories; nil until its manifest has been read.
+        package var repository: Reference?
+        /// Whether it is known to be shared with every node of the cluster.
+        package var isPublic: Bool = false
+        /// Whether it has a layer that the registry alone would take minutes to deliver to a reader.
+        package var leansOnPeers: Bool = false
+
+        var hasPrivateReaders: Bool { info.mounted && !isPublic }
+
+        package init(info: GateProtocol.ImageInfo, keys: [BlobKey] = [], isDescribed: Bool = false) {
+            (self.info, self.keys, self.isDescribed, names) = (info, keys, isDescribed, info.blobs.map(\.digest))
+        }
+    }
+
+    /// A read of a blob with more images than this says nothing about which of them is in use.
+    static let maxImagesPerRead: Int = 16
+
+    package var states = ImageStates()
+    /// Whether it has all images of the gate.
+    package var isComplete: Bool = false {
+        didSet { if isComplete, doubtful == nil { doubtful = Set(states.keys.filter { isIdle($0) }) } }
+    }
+    /// The images that a damaged list may have withheld. They are hidden like retained ones, but otherwise count as the
+    /// node's own. Nil stands for all, until the gate's images are known.
+    package var doubtful: Set<Digest>? = []
+    /// The images that this node has only as a holder.
+    package var retained: Set<Digest> = []
+    /// The images of which it holds a share, including its own. They stay when containerd removes them.
+    package var withShare: Set<Digest> = []
+    /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
+    package var inContainerd: Set<Digest> = []
+
+    package nonisolated init() {}
+
+    package var possiblyRetained: Set<Digest> { retained.union(doubtful ?? Set(states.keys)) }
+
+    /// Whether it is a private image that the node may only retain, and for another repository.
+    package func hides(_ digest: Digest, from repository: String) -> Bool {
+        guard retained.contains(digest) || doubtful?.contains(digest) != false else { return false }
+        return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
+    }
+
+    /// Whether the gate has it whole and unmounted, like every image that is only retained.
+    package func isIdle(_ digest: Digest) -> Bool {
+        guard let info: GateProtocol.ImageInfo = states[digest]?.info else { return false }
+        return !info.mounted && !info.isPartial
+    }
+
+    package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
+
+    /// Those of these blobs that no image has, except maybe the one with this digest.
+    package func alone(_ keys: [BlobKey], but digest: Digest? = nil) -> [BlobKey] {
+        keys.filter { states.images(with: $0).allSatisfy { $0 == digest } }
+    }
+
+    /// The blobs of these images, each once.
+    package func keys(of images: [Digest]) -> [BlobKey] {
+        var seen: Set<BlobKey> = []
+        return images.flatMap { states[$0]?.keys ?? [] }.filter { seen.insert($0).inserted }
+    }
+
+    /// The images that count as used when these blobs are read.
+    package func images(using blobs: [BlobKey]) -> [Digest] {
+        Array(Set(blobs.lazy.map(states.images(with:)).filter { $0.count <= Self.maxImagesPerRead }.joined()))
+    }
+
+    /// Reads the listings that are missing. Each is read once, when the first caller needs it.
+    /// - Returns: false if one could not be read.
+    @discardableResult
+    package func readListings(_ dependencies: ImageDependencies) async -> Bool {
+        var areAllRead: Bool = true
+        for image in Array(states.unlisted) where states.unlisted.contains(image) {
+            do {
+                let listing: ManifestListing? = try await dependencies.disk.run { [content = dependencies.content] in
+                    try content.readListing(of: image)
+                }
+                states.note(listing, of: image)
+            } catch {
+                // The next caller tries again.
+                ToleratedErrors.note("cannot read a metadata file", error)
+                areAllRead = false
+            }
+        }
+        return areAllRead
+    }
+}

@@ -1,0 +1,63 @@
+import ChunkCore
+import Cluster
+import HTTPTransfer
+import ImageState
+import LayerPulls
+import OCISpec
+import RegistryClient
+
+/// Finds access traces: docs/internals/formats/trace.md, "In a registry".
+package struct TraceFinder: Sendable {
+    private typealias Answer = (trace: AccessTrace?, validFor: Duration)
+
+    package let dependencies: ImageDependencies
+    /// Nil without peers.
+    package let exchange: MetadataExchange?
+    package let lookups: LookupMemory
+
+    package init(dependencies: ImageDependencies, exchange: MetadataExchange?, lookups: LookupMemory) {
+        self.dependencies = dependencies
+        self.exchange = exchange
+        self.lookups = lookups
+    }
+
+    /// The image's trace; nil when it has none. The listing that found the image's index serves for the trace too.
+    /// Without one, peers are asked before the registry.
+    package func trace(of manifest: ResolvedManifest) async throws -> AccessTrace? {
+        exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        dependencies.cluster?.metadata.expect([.trace], of: manifest.digest)
+        do {
+            let answer: Answer = try await findTrace(of: manifest)
+            exchange?.note(answer.trace, of: manifest.digest, in: manifest.reference, validFor: answer.validFor)
+            return answer.trace
+        } catch {
+            exchange?.forgetTrace(of: manifest.digest)
+            throw error
+        }
+    }
+
+    private func findTrace(of manifest: ResolvedManifest) async throws -> Answer {
+        let (image, repository): (Digest, Reference) = (manifest.digest, manifest.reference)
+        let known: (listing: LookupMemory.Listing, age: Duration)? = lookups.listing(
+            of: image, in: repository, isForTrace: true)
+        if known == nil, let answer = await exchange?.trace(of: manifest) { return answer }
+        let blobs: [AccessTrace.Blob] = try manifest.traceBlobs()
+        do throws(RegistryError) {
+            // The listing is not retried, since the image works without a trace.
+            let listed: [Descriptor] =
+                if let known { try known.listing.get().artifacts } else {
+                    try await dependencies.registry(for: manifest).referrers(
+                        of: image, artifactType: AccessTrace.mediaType, in: repository, attempts: 1, priority: .prefetch
+                    )
+                }
+            let trace: AccessTrace? = try await dependencies.registry(for: manifest).trace(
+                among: listed, of: image, blobs: blobs, in: repository, priority: .prefetch)?.trace
+            return (trace, TraceDocument.lifetime - (known?.age ?? .zero))
+        } catch {
+            guard error.isRefusal, let answer = await exchange?.trace(of: manifest, isLastResort: true) else {
+                throw error
+            }
+            return answer
+        }
+    }
+}
