@@ -105,6 +105,18 @@ def test_small_image_beside_slow_downloads(scene, node):
         mount.result(TIMEOUT)
 
 
+def test_pull_beside_a_full_pool(scene, node):
+    slow = [scene.image(f"crowd{number}", scene.layer(MEBIBYTE)) for number in range(15)]
+    small = scene.image("late", scene.layer())
+    with scene.registry.trickling(*(image.layers[0] for image in slow)) as await_downloads:
+        mounts = [begin_mount(node, image) for image in slow]
+        await_downloads()
+        POOL.submit(node.containerd.pull, small).result(PATIENCE)
+        assert not any(mount.done() for mount in mounts)
+    for mount in mounts:
+        mount.result(TIMEOUT)
+
+
 def test_pull_beside_a_mount_of_its_image(scene, node):
     base = unpacked_base(scene, node)
     image = scene.image("app", base, scene.layer())

@@ -52,6 +52,8 @@ package struct LayerPuller: Sendable {
     private static let timeout: Duration = .seconds(15)
     /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
     private static let silenceLimit: Duration = .seconds(15)
+    /// How long it waits for a download slot while other repositories have all of them.
+    private static let crowdedLimit: Duration = .seconds(5)
 
     /// Limit of bytes that a compressed layer may give while peers have a part in it. Their pieces are checked only at
     /// the layer's end, and a few false ones could fill the disk before. Real layers give two to five times their size.
@@ -175,18 +177,29 @@ package struct LayerPuller: Sendable {
         _ silence: SilenceWatch?
     ) async throws {
         guard let silence, silence.endsRequests else { return try await flight.wait() }
-        // A slot gets more time, since a busy node is no fault.
+        let firstWait: Duration = min(Self.crowdedLimit, silence.limit)
+        if try await flight.wait(atMost: firstWait) != nil { return }
+        var limit: Duration = isCrowdedOut(layer) ? .zero : silence.limit - firstWait
+        // Behind its own repository's downloads, it waits longer.
         var waitsLeft: Int = 2
-        while try await flight.wait(atMost: silence.limit) == nil {
+        while try await flight.wait(atMost: limit) == nil {
+            limit = silence.limit
             if let other = engine.queue.writer(of: layer.diffID) {
                 if isOwn || other.blob == layer.descriptor.digest && !silence.isSilent(other.repository) { continue }
             } else {
                 waitsLeft -= 1
-                if waitsLeft > 0 { continue }
+                if waitsLeft > 0, !isCrowdedOut(layer) { continue }
                 if isOwn { flight.cancel() }
             }
             throw Blocked(description: "layer \(layer.diffID) is waiting for other downloads")
         }
+    }
+
+    /// Whether the layer waits for a slot, and its repository has none.
+    private func isCrowdedOut(_ layer: OCIImage.Layer) -> Bool {
+        let queue: DownloadQueue = engine.queue
+        guard let waiter = queue.waiting.first(where: { $0.layer == layer.diffID }) else { return false }
+        return !queue.running.contains { $0.repository == waiter.repository }
     }
 
     /// Follows the layer's plan. `origins` is not empty.
