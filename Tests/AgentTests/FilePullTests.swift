@@ -119,12 +119,12 @@ import Testing
             for _ in 0..<2 { try await Self.pull(Self.jobs(image, secret: 2), from: image.repository, on: nodes[1]) }
             #expect(nodes[1].bytes(from: "peer") == 5_000_000 && nodes[1].bytes(from: origin) == 5_000_000)
 
-            let (holder, asker) = (nodes[0].cluster.own, nodes[1].cluster.own)
+            let (supplier, asker) = (nodes[0].cluster.own, nodes[1].cluster.own)
             let shared = SharedFile(job.file.content, key: job.access.key).parts
-            var guessed = SharedFile(job.file.content, key: nil).parts.part(0).request(asker: asker, holder: holder)
+            var guessed = SharedFile(job.file.content, key: nil).parts.part(0).request(asker: asker, supplier: supplier)
             guessed.blob = shared.id
-            let replayed = shared.part(0).request(asker: holder, holder: asker)
-            var beyond = shared.part(1).request(asker: asker, holder: holder)
+            let replayed = shared.part(0).request(asker: supplier, supplier: asker)
+            var beyond = shared.part(1).request(asker: asker, supplier: supplier)
             beyond.at = 2
             for request in [guessed, replayed, beyond] {
                 if case .absent? = await nodes[0].cluster.partTable.answer(request, for: asker) { continue }

@@ -152,7 +152,7 @@ import Testing
         let (asker, other) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
         try await withNode { node in
             node.blobs.table.withLock { $0.share(blob, as: id, key: key, layout: layout) }
-            let proof = WireID.name(of: chunk, key: key, asker: asker, holder: node.own)
+            let proof = WireID.name(of: chunk, key: key, asker: asker, supplier: node.own)
             #expect(await node.responder.residency(blob: id, proof: proof, for: asker)?.chunkCount == 1)
             #expect(await node.responder.residency(blob: id, proof: proof, for: other) == nil)
             #expect(await node.responder.residency(blob: id, proof: WireID(chunk), for: asker) == nil)

@@ -14,7 +14,7 @@ import Testing
 @testable import Images
 @testable import LayerPulls
 
-/// The holder's periodic announcements are stopped, so each test is inside the window before the next one.
+/// The supplier's periodic announcements are stopped, so each test is inside the window before the next one.
 @Suite("Content that a peer has not announced yet", .timeLimit(.minutes(3))) struct LateAnnouncementTests {
     private let cluster: PullTests
     private let registry: RegistryFixture
@@ -43,8 +43,8 @@ import Testing
         }
     }
 
-    private func record(of holder: PullRig, about id: WireID, on node: PullRig) -> ContentRecord.State? {
-        node.cluster.view.snapshot.index.record(of: holder.cluster.own, about: id)?.state
+    private func record(of supplier: PullRig, about id: WireID, on node: PullRig) -> ContentRecord.State? {
+        node.cluster.view.snapshot.index.record(of: supplier.cluster.own, about: id)?.state
     }
 
     /// Each file has its own root, so the asker is the root of about half of them.
@@ -90,23 +90,23 @@ import Testing
         let file = SharedFile(FileList.File(path: "f", size: 1, digest: SHA256.hash([1])).content, key: nil).parts
         let download = Download(file, try File.sealed(name: "file", [1]))
         try await cluster.with(2, registry) { nodes in
-            let (holder, asker) = (nodes[0], nodes[1])
-            await holder.holdAnnouncements()
-            holder.cluster.beginRestoring()
+            let (supplier, asker) = (nodes[0], nodes[1])
+            await supplier.holdAnnouncements()
+            supplier.cluster.beginRestoring()
             async let joined: Void = asker.cluster.partTable.join([download])
             let isAsked: Bool = await Wait.eventually(.seconds(30)) {
-                holder.cluster.trackers.waitingQueries.load(ordering: .relaxed) > 0
+                supplier.cluster.trackers.waitingQueries.load(ordering: .relaxed) > 0
             }
             #expect(isAsked)
-            holder.cluster.view.noteOwn(file.id, ContentRecord(.complete))
-            await holder.cluster.endRestoring()
+            supplier.cluster.view.noteOwn(file.id, ContentRecord(.complete))
+            await supplier.cluster.endRestoring()
             await joined
-            #expect(record(of: holder, about: file.id, on: asker) == .complete)
+            #expect(record(of: supplier, about: file.id, on: asker) == .complete)
         }
     }
 
     /// Load can exhaust any time limit, so a lookup gets several attempts. One that does not wait fails them all.
-    private func findsHolder(_ lookUp: @escaping @Sendable (PullRig, PullRig, Download) async -> Void) async throws
+    private func findsSupplier(_ lookUp: @escaping @Sendable (PullRig, PullRig, Download) async -> Void) async throws
         -> Bool
     {
         let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1)
@@ -124,23 +124,23 @@ import Testing
 
     /// The stall outlasts two lookups of a mount.
     @Test func aFullDownloadWaitsForAStalledTracker() async throws {
-        let isFound: Bool = try await findsHolder { holder, asker, wanted in
-            holder.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.registered))
-            await holder.stall(milliseconds: 2000)
+        let isFound: Bool = try await findsSupplier { supplier, asker, wanted in
+            supplier.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.registered))
+            await supplier.stall(milliseconds: 2000)
             await asker.cluster.partTable.join([wanted])
         }
         #expect(isFound)
     }
 
     @Test func aMountWaitsForAPeerThatIsTakingOverItsImages() async throws {
-        let isFound: Bool = try await findsHolder { holder, asker, wanted in
-            holder.cluster.beginRestoring()
+        let isFound: Bool = try await findsSupplier { supplier, asker, wanted in
+            supplier.cluster.beginRestoring()
             asker.cluster.partTable.add(wanted)
             async let lookup: Bool = asker.cluster.findsCompleteCopy(under: [wanted.parts.id])
             // The pause is the delay that is tested.
             try? await Task.sleep(for: TrackerSchedule.trackersTimeout + .milliseconds(200))
-            holder.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.complete))
-            await holder.cluster.endRestoring()
+            supplier.cluster.view.noteOwn(wanted.parts.id, ContentRecord(.complete))
+            await supplier.cluster.endRestoring()
             _ = await lookup
         }
         #expect(isFound)

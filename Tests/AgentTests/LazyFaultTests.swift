@@ -16,7 +16,7 @@ import Testing
 @testable import AgentTelemetry
 @testable import Cluster
 
-/// Two whole agents that have mounted one image. `holder` has all of it.
+/// Two whole agents that have mounted one image. `supplier` has all of it.
 private struct Pair {
     static let bootstrap = [UInt8](repeating: 7, count: 4096)
 
@@ -24,7 +24,7 @@ private struct Pair {
     let registry: RegistryFixture
     let fixture: AgentFixture
     let agent: AgentRuntime
-    let holder: ClusterNode
+    let supplier: ClusterNode
     let asker: ClusterNode
 
     static func with(_ fault: TransferFaultTests.Fault, _ body: (Pair) async throws -> Void) async throws {
@@ -43,18 +43,18 @@ private struct Pair {
                 $0.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))
             }
         }
-        var holding = try await settings(first, "holder", port: seed)
-        // The asker then names the chunks without the key that the holder requires.
+        var holding = try await settings(first, "supplier", port: seed)
+        // The asker then names the chunks without the key that the supplier requires.
         if fault == .wrongCredentials {
             holding.cluster.keyedImages = [try #require(RepositoryPattern("\(first.host)/*"))]
         }
         try await first.run(holding) { other in
             try await second.run(try await settings(second, "asker", port: try Ports.free()), others: [first.host]) {
                 agent in
-                let (holder, asker) = (try #require(other.cluster), try #require(agent.cluster))
-                try #require(await Wait.eventually(.seconds(30)) { !holder.isAlone && !asker.isAlone })
+                let (supplier, asker) = (try #require(other.cluster), try #require(agent.cluster))
+                try #require(await Wait.eventually(.seconds(30)) { !supplier.isAlone && !asker.isAlone })
                 _ = try await other.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
-                try serve(image, on: holder, isDamaged: false)
+                try serve(image, on: supplier, isDamaged: false)
                 _ = try await agent.service.mount(MountRequest(reference: image.reference))
                 try #require(
                     await Wait.eventually(.seconds(30)) {
@@ -62,14 +62,14 @@ private struct Pair {
                             || asker.blobs.table.withLock { $0.swarms.values.map(\.id) }.contains(
                                 where: asker.knowsCompleteCopy)
                     })
-                if fault == .damagedPeer { try serve(image, on: holder, isDamaged: true) }
+                if fault == .damagedPeer { try serve(image, on: supplier, isDamaged: true) }
                 if fault == .backoff {
                     first.registry.stop()
-                    asker.view.state.withLock { $0.selector.noteSilent(holder.own, now: asker.view.now) }
+                    asker.view.state.withLock { $0.selector.noteSilent(supplier.own, now: asker.view.now) }
                 }
                 try await body(
                     Pair(
-                        image: image, registry: first.registry, fixture: second, agent: agent, holder: holder,
+                        image: image, registry: first.registry, fixture: second, agent: agent, supplier: supplier,
                         asker: asker))
             }
         }
@@ -89,8 +89,8 @@ private struct Pair {
             == .bytes(image.bytes(image.range(chunks)))
     }
 
-    var isHolderQuarantined: Bool {
-        asker.view.snapshot.selector.status(of: holder.own, now: asker.view.now)?.quarantineReason != nil
+    var isSupplierQuarantined: Bool {
+        asker.view.snapshot.selector.status(of: supplier.own, now: asker.view.now)?.quarantineReason != nil
     }
 
     func getsBootstrap(isLastResort: Bool) async -> Bool {
@@ -128,20 +128,20 @@ extension TransferFaultTests {
                 if fault == .damagedPeer { pair.registry.pause() }
                 async let isRight = pair.reads(fault == .waitingReader ? 15..<16 : 0..<16)
                 if fault == .damagedPeer {
-                    _ = await Wait.eventually(.seconds(8)) { pair.isHolderQuarantined }
+                    _ = await Wait.eventually(.seconds(8)) { pair.isSupplierQuarantined }
                     pair.registry.resume()
                 }
                 #expect(await isRight)
                 if fault == .rateLimit { #expect(.now - start >= .seconds(1)) }
                 let source = isServed ? "peer" : "registry/\(try Reference(pair.image.reference).registry)"
                 #expect(await Wait.eventually(.seconds(30)) { pair.agent.metrics.fetchedBytes[source].value > 0 })
-                if fault == .wrongCredentials { #expect(pair.holder.view.clusterMetrics.servedBytes.value == 0) }
+                if fault == .wrongCredentials { #expect(pair.supplier.view.clusterMetrics.servedBytes.value == 0) }
             case .metadata:
                 // A mount waits for it, so no limit applies.
                 #expect(await pair.getsBootstrap(isLastResort: fault == .backoff) == isServed)
             }
             if fault == .waitingReader { #expect(pair.fixture.gate.resident(pair.image.blob) < 16) }
-            #expect(pair.isHolderQuarantined == (fault == .damagedPeer))
+            #expect(pair.isSupplierQuarantined == (fault == .damagedPeer))
         }
     }
 }

@@ -109,7 +109,8 @@ import Testing
     private func isServed(by node: Node, _ shared: SharedMetadata, as name: WireID? = nil) async throws -> Bool {
         let (asker, number) = (try TestAuthority.name("asker"), MetadataDocument.learnedTrace.rawValue)
         let request = PartRequest(
-            part: name ?? shared.name(of: number, asker: asker, holder: node.cluster.own), at: number, blob: shared.id)
+            part: name ?? shared.name(of: number, asker: asker, supplier: node.cluster.own), at: number, blob: shared.id
+        )
         return if case .found = await node.cluster.responder.part(request, for: asker) { true } else { false }
     }
 
@@ -261,7 +262,7 @@ import Testing
             let number = MetadataDocument.learnedTrace.rawValue
             #expect(try await isServed(by: node, shared))
             #expect(try await !isServed(by: node, shared, as: WireID(shared.digest(of: number))))
-            let overheard = shared.name(of: number, asker: try TestAuthority.name("other"), holder: node.cluster.own)
+            let overheard = shared.name(of: number, asker: try TestAuthority.name("other"), supplier: node.cluster.own)
             #expect(try await !isServed(by: node, shared, as: overheard))
             try await remove(from: node)
             #expect(try await !isServed(by: node, shared))

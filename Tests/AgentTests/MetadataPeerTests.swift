@@ -151,19 +151,19 @@ import Testing
 
     @Test func onlyANodeWithTheManifestCanRequestMetadataAndOnlyWhileTheImageIsHere() async throws {
         try await with(1) { nodes in
-            let (holder, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
+            let (supplier, loader): (ClusterNode, Loaders) = (nodes[0].cluster, try self.loader(nodes[0]))
             let manifest: ResolvedManifest = try await loader.manifests.fetchManifest(image)
             let (asker, other): (NodeName, NodeName) = (try TestAuthority.name("a"), try TestAuthority.name("b"))
-            let shared: SharedMetadata = try #require(holder.metadata.state.withLock { $0.shared[manifest.digest] })
+            let shared: SharedMetadata = try #require(supplier.metadata.state.withLock { $0.shared[manifest.digest] })
             func isServed(_ name: WireID, to peer: NodeName) async -> Bool {
                 let request: PartRequest = PartRequest(part: name, at: 0, blob: shared.id)
-                return if case .found = await holder.responder.part(request, for: peer) { true } else { false }
+                return if case .found = await supplier.responder.part(request, for: peer) { true } else { false }
             }
-            let name: WireID = shared.name(of: 0, asker: asker, holder: holder.own)
+            let name: WireID = shared.name(of: 0, asker: asker, supplier: supplier.own)
             #expect(await isServed(name, to: asker))
             #expect(await !isServed(name, to: other), "a name is for one asker")
             #expect(await !isServed(WireID(shared.digest(of: 0)), to: asker), "the manifest's digest is no secret")
-            holder.images.part(manifest.digest, alone: [])
+            supplier.images.part(manifest.digest, alone: [])
             #expect(await !isServed(name, to: asker))
             withExtendedLifetime(loader) {}
         }

@@ -66,7 +66,7 @@ import Testing
             sample: Array(base.suffix(4096)))
     }
 
-    private func awaitHolder(of image: OCIImage, at node: Node) async throws {
+    private func awaitSupplier(of image: OCIImage, at node: Node) async throws {
         let id: WireID = .layers(key(of: image).name, key: key(of: image).key)
         try #require(await Wait.eventually(.seconds(60)) { node.rig.cluster.knowsCompleteCopy(of: id) })
     }
@@ -85,7 +85,7 @@ import Testing
         let new = try await push(top: 2)
         try await with(2, quota: quota) { nodes in
             try await nodes[0].mirror.pull(old)
-            try await awaitHolder(of: old, at: nodes[1])
+            try await awaitSupplier(of: old, at: nodes[1])
             try await nodes[1].mirror.pull(new)
             #expect(nodes[1].bytes(from: registry) == new.blobs[0].count + 1)
             #expect(nodes.allSatisfy { $0.mirror.endpoint.service.dependencies.cache.bytes <= quota })
@@ -225,7 +225,7 @@ import Testing
         let image = try await push()
         try await with(2) { nodes in
             try await nodes[0].mirror.pull(image)
-            try await awaitHolder(of: image, at: nodes[1])
+            try await awaitSupplier(of: image, at: nodes[1])
             nodes[1].rig.spools.budget.setMinFree(percent: 100)
             try await nodes[1].mirror.pull(image)
             #expect(nodes[1].mirror.bytes(from: "peer") >= UInt64(base.count))

@@ -161,10 +161,10 @@ import Testing
             #expect(ClusterDoctor.checks(peers, denied: nil).contains { $0.name == "peer bytes" && $0.status == .ok })
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
             let whole = try #require(nodes[0].images.first?.parts)
-            let (holder, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
-            let right = whole.part(1).request(asker: asker, holder: holder)
+            let (supplier, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
+            let right = whole.part(1).request(asker: asker, supplier: supplier)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
-                whole.number(in: request, asker: asker, holder: holder)
+                whole.number(in: request, asker: asker, supplier: supplier)
             }
             #expect(number(right, for: asker) == 1)
             #expect(number(right, for: try TestAuthority.name("node-2")) == nil)

@@ -40,13 +40,13 @@ import Testing
         let layer = Descriptor(mediaType: "", digest: SHA256.hash([2]), size: LayerPieces.size + 1)
         let pieces = try #require(LayerPieces([layer]))
         let asker = try #require(NodeName("a"))
-        let holder = try #require(NodeName("b"))
+        let supplier = try #require(NodeName("b"))
         func names(_ key: ManifestKey?) -> [String] {
             let parts: [PeerPart] = [
                 PartSet(manifest, [layer], key: key).part(0), PartSet(manifest, pieces, key: key).part(1),
                 PartSet(file: layer.digest, size: layer.size, key: key).part(1),
             ]
-            return parts.map { $0.request(asker: asker, holder: holder) }.flatMap { [$0.blob.hex, $0.part.hex] }
+            return parts.map { $0.request(asker: asker, supplier: supplier) }.flatMap { [$0.blob.hex, $0.part.hex] }
         }
         let plain: [String] = [
             "2fb241623c07d4a3d66b6b61bac9a01936db7bf3b92213ca042cd331fe63cf49",
@@ -99,7 +99,7 @@ import Testing
         }
         try await PullTests().with(1, try RegistryFixture.start()) { nodes in
             let node: ClusterNode = nodes[0].cluster
-            let request: PartRequest = file.parts.part(0).request(asker: node.own, holder: node.own)
+            let request: PartRequest = file.parts.part(0).request(asker: node.own, supplier: node.own)
             for provider in all + all { node.partTable.add(provider) }
             #expect(node.partTable.providers.count == 3, "the stored copy replaces the released download")
             for number in [3, 1, 0] {
@@ -128,7 +128,7 @@ import Testing
         }
         try #require(parts.count == fixture.expected.count && parts.key != nil)
         #expect(announced() == .complete)
-        let requests: [PartRequest] = (0..<parts.count).map { parts.part($0).request(asker: asker, holder: node.own) }
+        let requests: [PartRequest] = (0..<parts.count).map { parts.part($0).request(asker: asker, supplier: node.own) }
         for (number, right) in requests.enumerated() {
             let bare = PartRequest(part: WireID(parts.part(number).digest), at: number, blob: parts.id)
             let positions: [Int?] = [nil, -1, 1 - number, parts.count]

@@ -331,12 +331,12 @@ import Testing
         let image = try await OCIImage.push(to: registry, "app", layers: [5_000_000], credential: login)
         try await with(2, registry, credential: login) { nodes in
             try await nodes[0].pull(image)
-            let (holder, asker) = (nodes[0].cluster, nodes[1].cluster.own)
-            let whole = try #require(holder.partTable.providers.first?.parts)
+            let (supplier, asker) = (nodes[0].cluster, nodes[1].cluster.own)
+            let whole = try #require(supplier.partTable.providers.first?.parts)
             func isGiven(_ request: PartRequest, to asker: NodeName) async -> Bool {
-                if case .found = await holder.responder.part(request, for: asker) { true } else { false }
+                if case .found = await supplier.responder.part(request, for: asker) { true } else { false }
             }
-            let right = whole.part(1).request(asker: asker, holder: holder.own)
+            let right = whole.part(1).request(asker: asker, supplier: supplier.own)
             #expect(await isGiven(right, to: asker))
             #expect(await !isGiven(right, to: try TestAuthority.name("node-2")), "a name is for one asker")
             var bare = right

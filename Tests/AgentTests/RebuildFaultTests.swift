@@ -41,24 +41,24 @@ private struct StoredLayer {
         headers = try raw.withUnsafeBytes { try FrameCompressor().compress($0) }
     }
 
-    /// Shares it on `holder`, and returns the copy as `asker` finds it with `asked`.
+    /// Shares it on `supplier`, and returns the copy as `asker` finds it with `asked`.
     func hold(
-        _ layer: OCISpec.OCIImage.Layer, on holder: PullRig, for asker: PullRig, key: LayerKey, asked: LayerKey
+        _ layer: OCISpec.OCIImage.Layer, on supplier: PullRig, for asker: PullRig, key: LayerKey, asked: LayerKey
     ) throws -> PeerCopy {
         let parts = [headers, index.caibx(sizes: (min: 4096, average: 4096, max: 4 << 20))]
         let described = parts.map { Descriptor(mediaType: "", digest: SHA256.hash($0), size: UInt64($0.count)) }
         let blob = BlobKey(blob: layer.diffID, index: described[1].digest)
         let file = try File.sealed(name: "device", device)
-        holder.cluster.metadata.shareMetadata(ofLayer: key) { try? File.sealed(name: "part", parts[$0 == 3 ? 0 : 1]) }
-        holder.cluster.blobs.table.withLock { table in
+        supplier.cluster.metadata.shareMetadata(ofLayer: key) { try? File.sealed(name: "part", parts[$0 == 3 ? 0 : 1]) }
+        supplier.cluster.blobs.table.withLock { table in
             table.share(blob, as: key.id(of: blob), key: key.key, layout: BlobLayout(raw: index))
             table.swarms[blob]?.file = file
             table.swarms[blob]?.set([UInt8](repeating: 255, count: (index.count + 7) / 8))
         }
-        holder.cluster.blobs.publish([key.id(of: blob)])
+        supplier.cluster.blobs.publish([key.id(of: blob)])
         asker.cluster.metadata.shareMetadata(ofLayer: asked) { _ in nil }
         return PeerCopy(
-            layer: layer, key: asked, peer: holder.cluster.own,
+            layer: layer, key: asked, peer: supplier.cluster.own,
             document: LayerDocument(headers: described[0], chunks: described[1]), cluster: asker.cluster,
             metrics: asker.metrics)
     }
@@ -81,22 +81,22 @@ extension TransferFaultTests {
             compression: .none, diffID: image.digests[1])
         let key = LayerKey(host: registry.host, layer, sample: Array(good.archive.suffix(4096)))
         try await PullTests().with(2, registry) { rigs in
-            let (holder, node, barrier) = (rigs[0], rigs[1], Barrier())
+            let (supplier, node, barrier) = (rigs[0], rigs[1], Barrier())
             var stored = fault == nil ? try StoredLayer(named: "other") : good
             if fault == .damagedPeer { stored.device[4_900_000] ^= 1 }
             let asked = fault == .wrongCredentials ? LayerKey(host: registry.host, layer, sample: []) : key
             let routes = DownloadContext(copies: [
-                layer.diffID: [try stored.hold(layer, on: holder, for: node, key: key, asked: asked)]
+                layer.diffID: [try stored.hold(layer, on: supplier, for: node, key: key, asked: asked)]
             ])
             try #require(
                 await Wait.eventually(.seconds(20)) {
                     node.cluster.view.state.withLock { state in
-                        state.index.records(of: holder.cluster.own).contains { $0.record.state == .complete }
+                        state.index.records(of: supplier.cluster.own).contains { $0.record.state == .complete }
                     }
                 })
             if fault == .backoff {
                 node.cluster.transfers.skipped.withLock {
-                    $0.note(.stalled, of: holder.cluster.own, in: image.repository.name, now: node.cluster.view.now)
+                    $0.note(.stalled, of: supplier.cluster.own, in: image.repository.name, now: node.cluster.view.now)
                 }
                 registry.stop()
             }
@@ -118,9 +118,10 @@ extension TransferFaultTests {
             try await pulled
             #expect(node.gate.layers.contains(layer.diffID))
             #expect(node.metrics.rebuiltLayers.value == (isDelayed || fault == .backoff ? 1 : 0))
-            let isTrusted = node.cluster.view.snapshot.selector.isUsable(holder.cluster.own, now: node.cluster.view.now)
+            let isTrusted = node.cluster.view.snapshot.selector.isUsable(
+                supplier.cluster.own, now: node.cluster.view.now)
             #expect(isTrusted == (fault != .damagedPeer))
-            if fault == .wrongCredentials { #expect(holder.cluster.view.clusterMetrics.servedBytes.value == 0) }
+            if fault == .wrongCredentials { #expect(supplier.cluster.view.clusterMetrics.servedBytes.value == 0) }
         }
     }
 }

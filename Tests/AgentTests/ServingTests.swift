@@ -126,7 +126,7 @@ import Testing
         state.swarms[key]?.setResident(1)
         let publicName = WireID(layout.index[1].digest)
         let privateName = WireID.name(
-            of: layout.index[1].digest, key: manifest, asker: below, holder: state.own)
+            of: layout.index[1].digest, key: manifest, asker: below, supplier: state.own)
         func isServed(_ name: WireID, in blob: WireID) -> Bool {
             let asked = ChunkRequest(chunk: name, blob: blob, at: 1, count: 1, fetch: false)
             guard case .serve(let ticket, _, _) = state.look(asked, below, hasAsked: false, mayWait: true, now: .zero)
@@ -200,7 +200,7 @@ import Testing
             _ = images.set(shared(number, keys: [key] + (number == 7 ? [top] : [])), for: digest("image \(number)"))
         }
         let seventh = try #require(shared(7, keys: [key, top]))
-        let request = try #require(seventh.part(digest("part 7"), size: 1)).request(asker: above, holder: state.own)
+        let request = try #require(seventh.part(digest("part 7"), size: 1)).request(asker: above, supplier: state.own)
         #expect(images.candidates(for: request) == [digest("image 7")])
         let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7")).ids
         #expect(dropped == [seventh.blobs[1]])
@@ -230,12 +230,12 @@ import Testing
             }
             return false
         }
-        let right = try #require(swarm.name(of: 1, asker: below, holder: own))
+        let right = try #require(swarm.name(of: 1, asker: below, supplier: own))
         #expect(isServed(right, to: below))
         // A node that repeats the name it was asked by is another asker.
         #expect(!isServed(right, to: above))
-        #expect(!isServed(try #require(swarm.name(of: 1, asker: below, holder: above)), to: above))
-        #expect(!isServed(try #require(swarm.name(of: 2, asker: below, holder: own)), to: below))
+        #expect(!isServed(try #require(swarm.name(of: 1, asker: below, supplier: above)), to: above))
+        #expect(!isServed(try #require(swarm.name(of: 2, asker: below, supplier: own)), to: below))
         // The digest, and the name that nodes of an earlier release have for it.
         let digest = layout.index[1].digest
         #expect(!isServed(WireID(digest), to: below) && !isServed(manifest.authenticate(digest.rawBytes), to: below))
@@ -245,14 +245,14 @@ import Testing
         let digests: [Digest?] = [layout.index[0].digest, nil, layout.index[1].digest]
         let own = state.own
         func number(_ name: WireID, at: Int?, _ key: ManifestKey?, _ asker: NodeName) -> Int? {
-            PartRequest(part: name, at: at, blob: id).number(among: digests, key: key, asker: asker, holder: own)
+            PartRequest(part: name, at: at, blob: id).number(among: digests, key: key, asker: asker, supplier: own)
         }
         let digest = layout.index[1].digest
         // Nodes of an earlier release say no number.
         #expect(number(WireID(digest), at: nil, nil, below) == 2 && number(WireID(digest), at: 2, nil, below) == 2)
         #expect(number(WireID(layout.index[3].digest), at: 2, nil, below) == nil)
         let manifest = ManifestKey(manifest: Array("manifest".utf8))
-        let right = WireID.name(of: digest, key: manifest, asker: below, holder: own)
+        let right = WireID.name(of: digest, key: manifest, asker: below, supplier: own)
         #expect(number(right, at: 2, manifest, below) == 2)
         #expect(number(right, at: 2, manifest, above) == nil)
         for at in [nil, 0, 1, 3, -1] { #expect(number(right, at: at, manifest, below) == nil) }

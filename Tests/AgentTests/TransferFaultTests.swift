@@ -96,15 +96,15 @@ import Testing
             return rig.gate.layers.contains(kind == .layer ? image.digests[1] : job.layer)
         }
 
-        /// Makes `asker` take this node for a holder of the layer, and serves `bytes` for it.
+        /// Makes `asker` take this node for a supplier of the layer, and serves `bytes` for it.
         func hold(_ image: OCIImage, as bytes: [UInt8], for asker: Node) async throws {
-            let holder = try FakeFileProvider(SharedFile(Self.file(image).content, key: nil), bytes)
+            let supplier = try FakeFileProvider(SharedFile(Self.file(image).content, key: nil), bytes)
             switch kind {
             case .layer: try await rig.pull(image)
-            case .modelFile: await rig.cluster.partTable.join([holder])
+            case .modelFile: await rig.cluster.partTable.join([supplier])
             case .mirrorBlob: try await mirror.pull(image)
             }
-            rig.cluster.partTable.intercept { holder.read($1, mayFetch: false, wait: .zero) }
+            rig.cluster.partTable.intercept { supplier.read($1, mayFetch: false, wait: .zero) }
             try #require(await PullTests.isKnown(rig, to: asker.rig))
         }
 
@@ -153,7 +153,7 @@ import Testing
             let part: PeerPart = PartSet(file: layer, size: 1, key: nil).part(0)
             func rank() -> PeerRank {
                 part.request(
-                    asker: rig.cluster.own, holder: rig.cluster.own, isBackground: table.isBackground(0, for: source)
+                    asker: rig.cluster.own, supplier: rig.cluster.own, isBackground: table.isBackground(0, for: source)
                 ).rank
             }
             table.noteDownload(of: layer)
@@ -174,21 +174,21 @@ import Testing
     @Test func aPeerThatIsSilentAboutMetadataIsSkippedByAllTransfers() async throws {
         let name = SHA256.hash([1])
         try await PullTests().with(2, try RegistryFixture.start()) { rigs in
-            let (holder, node) = (rigs[0].cluster, rigs[1].cluster)
-            holder.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in
+            let (supplier, node) = (rigs[0].cluster, rigs[1].cluster)
+            supplier.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in
                 // The pause is the silence that is tested.
                 try? await Task.sleep(for: .seconds(3))
                 return nil
             }
-            holder.metadata.keep(name)
-            holder.metadata.settle(.config, of: name, isHere: true)
+            supplier.metadata.keep(name)
+            supplier.metadata.settle(.config, of: name, isHere: true)
             node.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in nil }
             #expect(
                 await Wait.eventually(.seconds(30)) {
                     await node.metadata.seekMetadata(named: [name])
                     var search = MetadataSearch(node.metadata, for: .config, of: name, limit: 99, mayWait: false)
                     _ = await search.next()
-                    return !node.view.snapshot.selector.isUsable(holder.own, now: node.view.now)
+                    return !node.view.snapshot.selector.isUsable(supplier.own, now: node.view.now)
                 })
         }
     }
@@ -220,7 +220,7 @@ import Testing
         #expect(node.registryBytes == Self.size)
     }
 
-    /// The only holder is in backoff, and is asked because the registry is down.
+    /// The only supplier is in backoff, and is asked because the registry is down.
     private func backOff(_ peer: Node, _ node: Node, _ image: OCIImage, _ registry: RegistryFixture) async throws {
         try await peer.hold(image, as: image.blobs[1], for: node)
         let (cluster, name) = (node.rig.cluster, peer.rig.cluster.own)

@@ -61,13 +61,13 @@ import Testing
         #expect(ContinuousClock.now - start < .seconds(50))
     }
 
-    @Test func aSearchSkipsAHolderWithoutAnAddress() async throws {
+    @Test func aSearchSkipsASupplierWithoutAnAddress() async throws {
         let peer = try #require(NodeName("peer"))
         view.state.withLock { state in
             state.index.setMember(peer, zone: "", now: .zero)
             _ = state.index.apply(peer, id, version: 1, ContentRecord(.complete), now: .zero)
         }
-        var search = PeerSearch(.blob, .first, in: id)
+        var search = PeerSearch(.part, .first, in: id)
         #expect(await view.next(in: &search) == nil)
     }
 

@@ -3,7 +3,7 @@ import FetchScheduling
 import Gossip
 import Testing
 
-@Suite("A parent that is listed as a holder and answers 404") struct AbsentPeerTests {
+@Suite("A parent that is listed as a supplier and answers 404") struct AbsentPeerTests {
     private let blob: WireID
     private let parent: NodeName
     private let layout = Blobs.layout(chunks: 64)
@@ -58,7 +58,7 @@ import Testing
         #expect(later.sources == [.peer(parent, fetch: false)])
     }
 
-    @Test mutating func anotherHolderIsAskedNext() throws {
+    @Test mutating func anotherSupplierIsAskedNext() throws {
         let other = try #require(NodeName("other"))
         index.setMember(other, zone: "", boot: 1, now: .zero)
         _ = index.apply(other, blob, boot: 1, version: 1, ContentRecord(.complete), now: .zero)
@@ -112,7 +112,7 @@ import Testing
 
     @Test mutating func aParentThatWasBusyForTooLongDoesNot() {
         _ = index.apply(parent, blob, boot: 1, version: 2, ContentRecord(.registered), now: .zero)
-        for time in [0.0, 3] { end(.busy(retryAfter: .zero, holders: []), fetch: true, at: time) }
+        for time in [0.0, 3] { end(.busy(retryAfter: .zero, suppliers: []), fetch: true, at: time) }
         selector.noteReady(parent, for: blob)
         let after = plan(at: 3)
         #expect(after.sources.isEmpty)

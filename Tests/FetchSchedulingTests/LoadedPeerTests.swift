@@ -35,7 +35,7 @@ import Testing
     }
 
     @Test mutating func readAheadWaitsWhileItIsBusyButReadersDoNot() {
-        end(.busy(retryAfter: .zero, holders: []), at: 100)
+        end(.busy(retryAfter: .zero, suppliers: []), at: 100)
         let (ahead, reader, later) = (plan(.readAhead, at: 110), plan(.demand, at: 110), plan(.readAhead, at: 150))
         #expect(ahead.sources.isEmpty && ahead.again == .milliseconds(40))
         #expect(reader.sources.isEmpty && reader.again == nil)
@@ -45,7 +45,7 @@ import Testing
     @Test mutating func theWaitForABusyPeerEnds() {
         var now = 0
         while now < 60_000 {
-            end(.busy(retryAfter: .zero, holders: []), at: now)
+            end(.busy(retryAfter: .zero, suppliers: []), at: now)
             guard let again = plan(.background, at: now).again else { break }
             now += Int((again / .milliseconds(1)).rounded(.up))
         }

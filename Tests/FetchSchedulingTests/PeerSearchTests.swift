@@ -48,20 +48,20 @@ import Testing
     }
 
     @Test(arguments: PeerSearch.Kind.allCases)
-    mutating func aHolderComesFirstAndIsNotWaitedFor(_ kind: PeerSearch.Kind) throws {
+    mutating func aSupplierComesFirstAndIsNotWaitedFor(_ kind: PeerSearch.Kind) throws {
         _ = index.apply(order[9], id, version: 2, ContentRecord(.complete), now: .zero)
         let first = try #require(requests(kind, .first, rank: 5).first)
         #expect(first.peer == order[9] && first.wait == .zero && !first.fetch)
     }
 
     @Test func theRootWaitsForEightNodesAndOnlyForAPiece() {
-        #expect(requests(.part, .first, rank: 0).isEmpty && requests(.blob, .first, rank: 0).isEmpty)
+        #expect(requests(.part, .first, rank: 0).isEmpty)
         #expect(requests(.document, .first, rank: 0).map(\.wait) == [.zero, .zero, .zero, .zero])
         let piece = requests(.piece, .first, rank: 0)
         #expect(piece.map(\.peer) == Array(order[1...8]) && piece.allSatisfy { $0.wait > .zero && !$0.fetch })
     }
 
-    @Test mutating func staleHoldersOfADocumentDoNotHideTheLastOne() {
+    @Test mutating func staleSuppliersOfADocumentDoNotHideTheLastOne() {
         for name in order.dropFirst() { _ = index.apply(name, id, version: 2, ContentRecord(.complete), now: .zero) }
         #expect(requests(.document, .last, rank: 0, .lacking).map(\.peer).sorted() == order.dropFirst().sorted())
         #expect(requests(.document, .last, rank: 0).count == 4, "no more than four documents are tried")
@@ -72,12 +72,12 @@ import Testing
     }
 
     @Test func theLastRoundAsksEveryOtherNodeOnce() {
-        let all = requests(.blob, .last, rank: 0)
+        let all = requests(.piece, .last, rank: 0)
         #expect(all.map(\.peer).sorted() == order.dropFirst().sorted() && all.allSatisfy { $0.wait == .zero })
     }
 
     @Test func aBusyParentKeepsItsPlaceUntilTheTimeIsOver() throws {
-        var search = PeerSearch(.blob, .first, in: id, within: .seconds(3))
+        var search = PeerSearch(.piece, .first, in: id, within: .seconds(3))
         let request = try #require(next(&search, rank: 1))
         search.note(.busy(retryAfter: .seconds(1)), of: request, now: .zero)
         #expect(search.next(PeerSelector(own: order[1]), index, now: .zero) == .pause(.milliseconds(200)))
@@ -87,7 +87,7 @@ import Testing
     }
 
     @Test(arguments: [PeerSearch.Outcome.failed, .busy(retryAfter: .seconds(1))])
-    mutating func theRootAsksTheHolderOfAPieceAgainForALimitedTime(_ outcome: PeerSearch.Outcome) {
+    mutating func theRootAsksTheSupplierOfAPieceAgainForALimitedTime(_ outcome: PeerSearch.Outcome) {
         _ = index.apply(order[9], id, version: 2, ContentRecord(.complete), now: .zero)
         var search = PeerSearch(.piece, .first, in: id)
         var (now, attempts): (Duration, Int) = (.zero, 0)
@@ -117,9 +117,9 @@ import Testing
     }
 
     @Test func quarantinedAndAvoidedPeersAreSkipped() {
-        var search = PeerSearch(.blob, .first, in: id)
+        var search = PeerSearch(.piece, .first, in: id)
         var selector = PeerSelector(own: order[2])
         selector.quarantine(order[0], reason: "wrong_bytes", now: .zero)
-        #expect(search.next(selector, index, now: .zero, avoiding: [order[1]]) == nil)
+        #expect(search.next(selector, index, now: .zero, avoiding: Set(order.dropFirst())) == nil)
     }
 }

@@ -128,7 +128,7 @@ import Testing
         let index = index(3, complete: [1, 2])
         var selector = PeerSelector(own: node(3))
         guard case .peer(let first, _) = sources(&selector, index).first else {
-            Issue.record("there are holders")
+            Issue.record("there are suppliers")
             return
         }
         selector.noteStarted(first, bytes: 64 << 20, now: .zero)
@@ -157,13 +157,13 @@ import Testing
         var selector = PeerSelector(own: node(3))
         selector.noteRoundTrip(node(1), .milliseconds(1), now: .zero)
         selector.noteRoundTrip(node(2), .seconds(1), now: .zero)
-        func holder(_ now: Duration) -> FetchSource? { sources(&selector, index, at: now).first }
-        #expect(holder(.zero) == .peer(node(1), fetch: false))
+        func supplier(_ now: Duration) -> FetchSource? { sources(&selector, index, at: now).first }
+        #expect(supplier(.zero) == .peer(node(1), fetch: false))
         selector.noteEnded(node(1), bytes: 1, of: blob, segment: 0, fetch: false, .failed, now: .zero)
         // Its back-off is over.
-        #expect(holder(.seconds(1)) == .peer(node(2), fetch: false))
+        #expect(supplier(.seconds(1)) == .peer(node(2), fetch: false))
         selector.noteEnded(node(2), bytes: 1, of: blob, segment: 0, fetch: false, .failed, now: .seconds(1))
-        #expect(holder(.seconds(2)) == .peer(node(1), fetch: false))
+        #expect(supplier(.seconds(2)) == .peer(node(1), fetch: false))
     }
 
     @Test func failuresBackOffAndDouble() {
@@ -225,8 +225,8 @@ import Testing
         selector.noteEnded(
             honest, bytes: 9, of: blob, segment: 3, fetch: true,
             .served(bytes: 9, firstByte: .milliseconds(1), elapsed: .milliseconds(2)), now: .zero)
-        let holders = sources(&selector, index).filter { if case .peer(_, fetch: false) = $0 { true } else { false } }
-        #expect(holders == [.peer(honest, fetch: false)])
+        let suppliers = sources(&selector, index).filter { if case .peer(_, fetch: false) = $0 { true } else { false } }
+        #expect(suppliers == [.peer(honest, fetch: false)])
     }
 
     @Test func theTopAsksThoseWhoNeverGaveAnythingOnlyAfterTheRegistry() throws {
@@ -247,17 +247,17 @@ import Testing
         let index = index(20, complete: Array(1...20))
         let order = order(index)
         var selector = PeerSelector(own: order[19])
-        func holders() -> [NodeName] {
+        func suppliers() -> [NodeName] {
             sources(&selector, index).compactMap { if case .peer(let name, fetch: false) = $0 { name } else { nil } }
         }
-        #expect(holders().count == 1, "when it gives nothing, the node above is next")
-        let first = try #require(holders().first)
+        #expect(suppliers().count == 1, "when it gives nothing, the node above is next")
+        let first = try #require(suppliers().first)
         for name in order[5...7] where name != first {
             selector.noteEnded(
                 name, bytes: 9, of: blob, segment: 3, fetch: false,
                 .served(bytes: 9, firstByte: .milliseconds(5), elapsed: .milliseconds(6)), now: .zero)
         }
-        #expect(holders().count == 3)
+        #expect(suppliers().count == 3)
     }
 
     @Test func aSecondSourceDoesNotHideThatTheFirstGaveNothing() {
@@ -352,7 +352,7 @@ import Testing
         }
         #expect(try plan().hedgeAfter != nil, "the second is a node above")
         selector.noteEnded(
-            order[2], bytes: 1, of: blob, segment: 0, fetch: true, .busy(retryAfter: .seconds(1), holders: []),
+            order[2], bytes: 1, of: blob, segment: 0, fetch: true, .busy(retryAfter: .seconds(1), suppliers: []),
             now: .zero)
         #expect(try plan().sources == [.peer(order[0], fetch: true)])
         #expect(try plan().hedgeAfter == nil, "all below a top that is slow would ask the registry")
@@ -367,7 +367,7 @@ import Testing
         var selector = PeerSelector(own: order[1])
         selector.noteEnded(
             order[0], bytes: 1, of: blob, segment: 0, fetch: true,
-            .busy(retryAfter: .milliseconds(50), holders: [order[7], order[1]]), now: .zero)
+            .busy(retryAfter: .milliseconds(50), suppliers: [order[7], order[1]]), now: .zero)
         #expect(sources(&selector, index) == [.peer(order[7], fetch: false)], "itself is no hint")
         selector.noteEnded(order[7], bytes: 1, of: blob, segment: 0, fetch: false, .absent, now: .milliseconds(1))
         let plan = try #require(
@@ -405,7 +405,8 @@ import Testing
         while now < .seconds(60), sources(&selector, index, at: now) == [.peer(order[0], fetch: true)] {
             asked += 1
             selector.noteEnded(
-                order[0], bytes: 1, of: blob, segment: 0, fetch: true, .busy(retryAfter: .zero, holders: []), now: now)
+                order[0], bytes: 1, of: blob, segment: 0, fetch: true, .busy(retryAfter: .zero, suppliers: []), now: now
+            )
             now += .milliseconds(1)
             while let again = selector.plan([(0, .demand)], of: blob, layout: layout, index: index, now: now)
                 .first?.again
@@ -437,7 +438,7 @@ import Testing
         var selector = PeerSelector(own: order[1])
         selector.noteEnded(
             order[0], bytes: 1, of: blob, segment: 0, fetch: true,
-            .busy(retryAfter: .seconds(1), holders: [node(99)]), now: .zero)
+            .busy(retryAfter: .seconds(1), suppliers: [node(99)]), now: .zero)
         #expect(sources(&selector, index).isEmpty)
     }
 

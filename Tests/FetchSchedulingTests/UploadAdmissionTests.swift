@@ -53,8 +53,8 @@ import Testing
             }
         }
         func hints(_ asker: Int, at now: Duration = .seconds(1)) -> [NodeName] {
-            if case .busy(_, let holders) = admission.ask(node(asker), blob, segment: 0, rank: .demand, now: now) {
-                holders
+            if case .busy(_, let suppliers) = admission.ask(node(asker), blob, segment: 0, rank: .demand, now: now) {
+                suppliers
             } else {
                 []
             }

@@ -17,8 +17,8 @@ import Testing
     private func node(_ name: String) throws -> NodeName { try #require(NodeName(name)) }
 
     /// Of the chunk `03…` between two nodes.
-    private func name(_ key: ManifestKey?, _ asker: String, _ holder: String) throws -> WireID {
-        WireID.name(of: try digest(3), key: key, asker: try node(asker), holder: try node(holder))
+    private func name(_ key: ManifestKey?, _ asker: String, _ supplier: String) throws -> WireID {
+        WireID.name(of: try digest(3), key: key, asker: try node(asker), supplier: try node(supplier))
     }
 
     @Test func aPublicChunkIsNamedByItsDigest() throws {
@@ -40,8 +40,8 @@ import Testing
         let right = try name(key, "a", "b")
         #expect(try name(key, "a", "b") == right)
         // Told to b, it opens nothing where b asks, nor where another asks b.
-        for (asker, holder) in [("b", "a"), ("b", "c"), ("c", "b"), ("a", "c"), ("a-b", "b"), ("a", "b-b")] {
-            #expect(try name(key, asker, holder) != right, "\(asker) asks \(holder)")
+        for (asker, supplier) in [("b", "a"), ("b", "c"), ("c", "b"), ("a", "c"), ("a-b", "b"), ("a", "b-b")] {
+            #expect(try name(key, asker, supplier) != right, "\(asker) asks \(supplier)")
         }
         #expect(try name(ManifestKey(manifest: Array("b".utf8)), "a", "b") != right)
     }

@@ -37,7 +37,7 @@ package struct FetchLimits: Sendable, Equatable {
     /// Ranges from all peers for readers, as many for other nodes, and as many for everything else.
     package var peerRanges = 16
     /// Ranges from one peer that has the chunks, for read-ahead, traces and background together.
-    package var holderRanges: Int = 4
+    package var supplierRanges: Int = 4
     /// These limits grow with `LinkEstimate.requests` while the node has fewer ranges than this, and fewer bytes in
     /// them than `bytesInFlight`. Readers' ranges are counted separately.
     package var maxRanges: Int = 64

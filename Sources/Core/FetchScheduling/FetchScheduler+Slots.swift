@@ -54,7 +54,7 @@ extension FetchScheduler {
         let free: Int = limits.maxPeerRanges - openRanges { $0.rank != .demand && $0.source.peer == name }
         // Requests to a parent mostly wait for its own download, so its rate says little.
         guard !isParent, rank != .relayed else { return free }
-        let limit: Int = max(limits.holderRanges, estimate(of: MeteredLink.peer(name)).requests)
+        let limit: Int = max(limits.supplierRanges, estimate(of: MeteredLink.peer(name)).requests)
         return min(free, limit - openRanges { $0.rank > .relayed && $0.source == source })
     }
 

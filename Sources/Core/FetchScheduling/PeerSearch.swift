@@ -2,7 +2,7 @@ import ChunkCore
 import Gossip
 
 /// The search for one object that travels in a single request, one peer at a time. It takes its candidates from
-/// `PeerSelector`, in the same order as a chunk's plan: holders, then ancestors in the fetch tree. When it ends, the
+/// `PeerSelector`, in the same order as a chunk's plan: suppliers, then ancestors in the fetch tree. When it ends, the
 /// caller turns to the registry. A value without clock or I/O.
 package struct PeerSearch: Sendable {
     package enum Kind: String, Sendable, CaseIterable {
@@ -10,13 +10,11 @@ package struct PeerSearch: Sendable {
         case part
         /// An image's config, lazy index or access trace.
         case document
-        /// A whole blob of an OCI image.
-        case blob
         /// A piece of a compressed layer.
         case piece
 
         /// Whether each object has its own tree, in which parents fetch it for their children.
-        package var isRelayed: Bool { self == .blob || self == .piece }
+        package var isRelayed: Bool { self == .piece }
         /// The segment whose tree fetches the object with this number.
         package func segment(of number: Int) -> UInt64 { isRelayed ? UInt64(number) : 0 }
     }
@@ -62,12 +60,12 @@ package struct PeerSearch: Sendable {
     private static let pieceRest: Duration = .milliseconds(300)
     /// Nodes that the root of a piece's tree asks before the origin. Any may have begun before it knew of the root.
     private static let childrenAsked: Int = 8
-    /// For so long, a search for a piece asks a holder again that was busy or has failed, before it gives up.
-    private static let holderTimeout: Duration = .seconds(3)
+    /// For so long, a search for a piece asks a supplier again that was busy or has failed, before it gives up.
+    private static let supplierTimeout: Duration = .seconds(3)
     private static let pause: Duration = .milliseconds(200)
-    /// Stale holders of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
+    /// Stale suppliers of a document do not count toward `maxPeers`, up to this number. After many nodes have removed an image,
     /// their records remain for a few seconds, and hide the few that still have its layers.
-    private static let maxStaleHolders: Int = 64
+    private static let maxStaleSuppliers: Int = 64
     package static let forever: Duration = .seconds(1 << 30)
 
     private let kind: Kind
@@ -79,8 +77,8 @@ package struct PeerSearch: Sendable {
     private var resting: [NodeName: Duration] = [:]
     private var childrenLeft: Int
     /// The peers that lacked a document although their records list it, and whether that of the last peer does.
-    private var staleHolders: Int = 0
-    private var isHolder: Bool = false
+    private var staleSuppliers: Int = 0
+    private var isSupplier: Bool = false
     private var began: Duration = .zero
 
     /// Searches for object `number` of the `count` that the content index tracks as the chunks of `id`.
@@ -103,7 +101,7 @@ package struct PeerSearch: Sendable {
         switch kind {
         case .part: round == .first ? 2 : 8
         case .document: 4
-        case .blob, .piece: .max
+        case .piece: .max
         }
     }
 
@@ -111,7 +109,7 @@ package struct PeerSearch: Sendable {
     package mutating func next(
         _ selector: PeerSelector, _ index: ContentIndex, now: Duration, avoiding avoided: Set<NodeName> = []
     ) -> Step? {
-        guard timeLeft > .zero, resting.count - min(staleHolders, Self.maxStaleHolders) < maxPeers,
+        guard timeLeft > .zero, resting.count - min(staleSuppliers, Self.maxStaleSuppliers) < maxPeers,
             let (peer, role) = kind == .part
                 ? chooseForPart(selector, index, now) : choose(selector, index, now, avoided)
         else { return nil }
@@ -121,12 +119,12 @@ package struct PeerSearch: Sendable {
         }
         began = now
         let record: ContentRecord? = index.record(of: peer, about: item.blob)
-        isHolder = record?.probability(ofChunk: item.chunk, of: item.chunkCount) ?? 0 >= selector.limits.certain
-        // A silent holder of a document leaves time for the next one.
-        let limit: Duration = kind == .piece ? Self.pieceTime : kind == .document && role == .holder ? wait : timeLeft
+        isSupplier = record?.probability(ofChunk: item.chunk, of: item.chunkCount) ?? 0 >= selector.limits.certain
+        // A silent supplier of a document leaves time for the next one.
+        let limit: Duration = kind == .piece ? Self.pieceTime : kind == .document && role == .supplier ? wait : timeLeft
         return .ask(
             Request(
-                peer: peer, fetch: role == .parent && kind.isRelayed, wait: role == .holder ? .zero : wait,
+                peer: peer, fetch: role == .parent && kind.isRelayed, wait: role == .supplier ? .zero : wait,
                 timeout: min(limit, timeLeft)))
     }
 
@@ -136,7 +134,7 @@ package struct PeerSearch: Sendable {
         let isChild: Bool = request.wait > .zero && !request.fetch
         if isChild { childrenLeft -= 1 }
         switch outcome {
-        case .lacking where kind == .document && isHolder: staleHolders += 1
+        case .lacking where kind == .document && isSupplier: staleSuppliers += 1
         case .failed where kind == .piece: resting[request.peer] = now + Self.pieceRest
         case .busy(let retryAfter) where kind.isRelayed:
             // A peer that waited before it responded is fetching the object. Any other has too many requests.
@@ -147,7 +145,7 @@ package struct PeerSearch: Sendable {
         }
     }
 
-    private enum Role { case holder, parent, child }
+    private enum Role { case supplier, parent, child }
 
     private func choose(
         _ selector: PeerSelector, _ index: ContentIndex, _ now: Duration, _ avoided: Set<NodeName>
@@ -158,39 +156,39 @@ package struct PeerSearch: Sendable {
         func isOpen(_ peer: NodeName) -> Bool { isLeft(peer) && selector.isUsable(peer, now: now) }
         func isFree(_ peer: NodeName) -> Bool { isOpen(peer) && resting[peer] ?? .zero <= now }
         let least: Double = kind.isRelayed ? selector.limits.certain : 0
-        func holder(where isAllowed: (NodeName) -> Bool) -> NodeName? {
-            selector.holders(of: item, index, now, where: isAllowed).first { $0.probability >= least }?.node
+        func supplier(where isAllowed: (NodeName) -> Bool) -> NodeName? {
+            selector.suppliers(of: item, index, now, where: isAllowed).first { $0.probability >= least }?.node
         }
-        if let holder = holder(where: isFree) { return (holder, .holder) }
+        if let supplier = supplier(where: isFree) { return (supplier, .supplier) }
         if round == .first, let parent = selector.ancestors(of: item, index, now, where: isOpen).first {
             return (parent, .parent)
         }
         if childrenLeft > 0, let child = index.rendezvous(item.blob, segment: item.segment, where: isFree).first {
             return (child, .child)
         }
-        if kind == .piece, round == .first, time - timeLeft < Self.holderTimeout {
-            return holder(where: isOpen).map { ($0, .holder) }
+        if kind == .piece, round == .first, time - timeLeft < Self.supplierTimeout {
+            return supplier(where: isOpen).map { ($0, .supplier) }
         }
         guard round == .last || kind == .document else { return nil }
         // Records lag, so any interested node may have the object. The order differs between searches.
         let anyone: UInt64 = selector.ownHash ^ UInt64(truncatingIfNeeded: now.components.attoseconds)
-        if let peer = index.rendezvous(item.blob, segment: anyone, where: isOpen).first { return (peer, .holder) }
+        if let peer = index.rendezvous(item.blob, segment: anyone, where: isOpen).first { return (peer, .supplier) }
         // A peer in backoff is better than a failed pull.
         guard round == .last, kind.isRelayed else { return nil }
         return index.rendezvous(item.blob, segment: anyone) { isLeft($0) && !selector.isQuarantined($0, now: now) }
-            .first.map { ($0, .holder) }
+            .first.map { ($0, .supplier) }
     }
 
     /// Records do not list parts. Ancestors are waited for only if no node is known to have mounted the image.
     private func chooseForPart(_ selector: PeerSelector, _ index: ContentIndex, _ now: Duration) -> (NodeName, Role)? {
-        let holders: [NodeName] = index.mounted(item.blob, for: selector.own, limit: maxPeers)
-        var mounted: [NodeName] = holders.filter { selector.isUsable($0, now: now) }
+        let suppliers: [NodeName] = index.mounted(item.blob, for: selector.own, limit: maxPeers)
+        var mounted: [NodeName] = suppliers.filter { selector.isUsable($0, now: now) }
         // A peer in backoff is better than a failed mount.
         if round == .last {
-            mounted += holders.filter { !mounted.contains($0) && !selector.isQuarantined($0, now: now) }
+            mounted += suppliers.filter { !mounted.contains($0) && !selector.isQuarantined($0, now: now) }
         }
         let climbs: Bool = mounted.isEmpty && round == .first
         let peers: [NodeName] = climbs ? selector.ancestors(of: item, index, now) : mounted
-        return peers.first { resting[$0] == nil }.map { ($0, climbs ? .parent : .holder) }
+        return peers.first { resting[$0] == nil }.map { ($0, climbs ? .parent : .supplier) }
     }
 }

@@ -20,13 +20,13 @@ extension PeerSelector {
         /// chunks that they have. They come between the peers to ask and the registry.
         var isBelowOthers = false
         /// Replaces `again` for chunks without a reader: the time until a peer that has them may be asked again.
-        var holderReturns: Duration?
+        var supplierReturns: Duration?
 
         /// Makes a plan without peers.
         package init() {}
 
         /// Drops the peers that would have to download the chunk.
-        package mutating func keepOnlyHolders() {
+        package mutating func keepOnlySuppliers() {
             sources = sources.filter { !$0.isParent } + lastResort
             lastResort = []
         }
@@ -41,7 +41,7 @@ extension PeerSelector {
 
     /// Plans for chunks of one blob, one per chunk, in order. For chunks of one segment the same peers are asked, so
     /// that the chunks travel together.
-    /// - Parameter part: chunks with different values may be on different holders, and are planned separately.
+    /// - Parameter part: chunks with different values may be on different suppliers, and are planned separately.
     package mutating func plan(
         _ chunks: [(chunk: Int, rank: FetchRank)], of blob: WireID, layout: BlobLayout, index: ContentIndex,
         now: Duration, part: (_ chunk: Int) -> Int = { _ in 0 }
@@ -93,16 +93,18 @@ extension PeerSelector {
         let known = notes[.init(blob: run.blob, segment: run.segment)] ?? SegmentNotes()
         let free = above.filter { !known.isBusy($0, now) }
         let isWary = troubled.count >= limits.wary
-        let holders = holders(of: run, index, now, planned: planned) { !isWary || isProven($0) }
+        let suppliers = suppliers(of: run, index, now, planned: planned) { !isWary || isProven($0) }
         // An unknown peer is better than none, but comes after the registry: all nodes below this one would pay for a
         // liar here.
-        if isWary, holders.isEmpty, above.isEmpty {
-            let others = self.holders(of: run, index, now, planned: planned).filter { $0.probability >= limits.likely }
+        if isWary, suppliers.isEmpty, above.isEmpty {
+            let others = self.suppliers(of: run, index, now, planned: planned).filter {
+                $0.probability >= limits.likely
+            }
             plan.lastResort = others.prefix(limits.candidates).map { .peer($0.node, fetch: false) }
         }
-        var certain = holders.filter { $0.probability >= limits.certain }
+        var certain = suppliers.filter { $0.probability >= limits.certain }
         if free.isEmpty, certain.isEmpty {
-            certain = holders.filter { $0.probability >= limits.likely }
+            certain = suppliers.filter { $0.probability >= limits.likely }
         }
         let chosen = trusted(certain).prefix(limits.candidates).map(\.node)
         if !chosen.isEmpty { plan.downloaders = index.downloaders(of: run.blob, besides: own) }
@@ -111,7 +113,7 @@ extension PeerSelector {
         plan.sources = chosen.map { .peer($0, fetch: false) }
         plan.sources += climbs.prefix(limits.candidates).map { .peer($0, fetch: true) }
         if plan.sources.isEmpty, !above.isEmpty, let next = known.nextFree(now) { plan.again = next - now }
-        if plan.sources.isEmpty, plan.again == nil { plan.holderReturns = holderReturns(run, known, index, now) }
+        if plan.sources.isEmpty, plan.again == nil { plan.supplierReturns = supplierReturns(run, known, index, now) }
         if !free.isEmpty { plan.wait = limits.wait }
         plan.isBelowOthers = climbs.count < above.count
         let trickling = plan.sources.filter { source in source.peer.map { trickles($0, now) } == true }
@@ -123,7 +125,8 @@ extension PeerSelector {
 
     /// The time until a peer with the chunk is back from a short interruption: it is busy, or has failed once. Without
     /// this wait, one refused request would send the whole read-ahead window to the registry.
-    private func holderReturns(_ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration) -> Duration?
+    private func supplierReturns(_ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration)
+        -> Duration?
     {
         func end(_ name: NodeName) -> Duration? {
             guard let record = peers[name], !record.isQuarantined(now), now >= record.tricklesUntil else { return nil }
@@ -133,9 +136,9 @@ extension PeerSelector {
             }
             return isProven(name) ? known.endOfBusy(name, timeout: limits.busyPatience, now) : nil
         }
-        let holders: [ContentIndex.Holder] = index.holders(
+        let suppliers: [ContentIndex.Supplier] = index.suppliers(
             ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: { end($0) != nil })
-        return holders.filter { $0.probability >= limits.certain }.compactMap { end($0.node) }.min().map { $0 - now }
+        return suppliers.filter { $0.probability >= limits.certain }.compactMap { end($0.node) }.min().map { $0 - now }
     }
 
     /// Adds the peers that may have the chunk although they were not chosen, and says whether one is worth waiting for.
@@ -154,7 +157,7 @@ extension PeerSelector {
         // Chosen peers that fail go into back-off, and the next plan has the reserves.
         guard !plan.expectsPeer else { return }
         // A peer that disowned the blob may be restarting.
-        let reserves: [ContentIndex.Holder] = index.holders(
+        let reserves: [ContentIndex.Supplier] = index.suppliers(
             ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now,
             where: { mayHave($0) || isWilling($0) && outlook.isDisowned(run.blob, by: $0, now: now) })
         let departed: [NodeName] = outlook.departed(
@@ -177,12 +180,12 @@ extension PeerSelector {
     /// Removes all peers that never gave anything, except one. So if that one gives nothing, the next peer to be asked
     /// has given something before. The one that stays is the first of those with the fewest failures, since in a
     /// partition many quick peers are gone.
-    private func trusted(_ holders: [ContentIndex.Holder]) -> [ContentIndex.Holder] {
-        func failures(_ holder: ContentIndex.Holder) -> Int { peers[holder.node]?.failures ?? 0 }
-        let strangers = holders.filter { !isProven($0.node) }
+    private func trusted(_ suppliers: [ContentIndex.Supplier]) -> [ContentIndex.Supplier] {
+        func failures(_ supplier: ContentIndex.Supplier) -> Int { peers[supplier.node]?.failures ?? 0 }
+        let strangers = suppliers.filter { !isProven($0.node) }
         let fewest = strangers.map(failures).min()
         let stranger = strangers.first { failures($0) == fewest }
-        return holders.filter { isProven($0.node) || $0 == stranger }
+        return suppliers.filter { isProven($0.node) || $0 == stranger }
     }
 
     /// Whether the peer has given something.
@@ -214,31 +217,32 @@ extension PeerSelector {
 
     /// The peers that have the chunk, sorted by the expected time. Only differences by a factor of two count. Between
     /// equal peers a hash decides. Otherwise a small difference would send all nodes to the same peer.
-    func holders(
+    func suppliers(
         of run: Item, _ index: ContentIndex, _ now: Duration, planned: [NodeName: Int] = [:],
         where isAllowed: (NodeName) -> Bool = { _ in true }
-    ) -> [ContentIndex.Holder] {
+    ) -> [ContentIndex.Supplier] {
         let known: SegmentNotes = notes[.init(blob: run.blob, segment: run.segment)] ?? SegmentNotes()
         func mayBeAsked(_ name: NodeName) -> Bool {
             isUsable(name, now: now) && known.mayServe(name, now) && !outlook.isDisowned(run.blob, by: name, now: now)
                 && isAllowed(name)
         }
-        var candidates = index.holders(
+        var candidates = index.suppliers(
             ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: mayBeAsked)
         for hint in known.hinted(now)
         where index.isLive(hint) && mayBeAsked(hint) && !candidates.contains(where: { $0.node == hint }) {
             candidates.append(.init(node: hint, probability: 0.9, isSameZone: index.isSameZone(hint, own)))
         }
         let key = Rendezvous.key(run.blob, segment: run.segment)
-        let costs = candidates.map { holder -> (cost: Int, order: UInt64, holder: ContentIndex.Holder) in
-            let record = peers[holder.node] ?? PeerRecord(limits)
-            var time = record.expectedTime(bytes: run.bytes + planned[holder.node, default: 0])
-            time /= max(0.01, holder.probability)
-            if !holder.isSameZone { time *= limits.zoneFactor }
-            let order = Rendezvous.score(Rendezvous.hash(of: holder.node) ^ ownHash, key)
-            return (now < record.tricklesUntil ? .max : Self.octave(time), order, holder)
+        let costs = candidates.map { supplier -> (cost: Int, order: UInt64, supplier: ContentIndex.Supplier) in
+            let record = peers[supplier.node] ?? PeerRecord(limits)
+            var time = record.expectedTime(bytes: run.bytes + planned[supplier.node, default: 0])
+            time /= max(0.01, supplier.probability)
+            if !supplier.isSameZone { time *= limits.zoneFactor }
+            let order = Rendezvous.score(Rendezvous.hash(of: supplier.node) ^ ownHash, key)
+            return (now < record.tricklesUntil ? .max : Self.octave(time), order, supplier)
         }
-        return costs.sorted { ($0.cost, $0.order, $0.holder.node) < ($1.cost, $1.order, $1.holder.node) }.map(\.holder)
+        return costs.sorted { ($0.cost, $0.order, $0.supplier.node) < ($1.cost, $1.order, $1.supplier.node) }.map(
+            \.supplier)
     }
 
     /// The number of binary digits of a time in microseconds.
@@ -247,11 +251,11 @@ extension PeerSelector {
         return UInt64.bitWidth - micros.leadingZeroBitCount
     }
 
-    /// Adds the times that depend on the rank: the wait for a holder, or for a reader's chunk the time after which the
+    /// Adds the times that depend on the rank: the wait for a supplier, or for a reader's chunk the time after which the
     /// next source is asked as well. `before` bytes come first.
     private func timed(_ plan: Plan, _ rank: FetchRank, _ before: Int) -> Plan {
         var plan = plan
-        if rank > .relayed { plan.again = plan.again ?? plan.holderReturns }
+        if rank > .relayed { plan.again = plan.again ?? plan.supplierReturns }
         guard rank == .demand, case .peer(let name, let fetch) = plan.sources.first else { return plan }
         // The second source would be the registry, and all nodes below a slow one would ask it.
         if plan.sources.count == 1, plan.isBelowOthers { return plan }

@@ -96,8 +96,8 @@ package struct PeerSelector: Sendable {
         /// The peer answered 404 as for a blob that it does not know.
         case disowned
         /// The peer is busy (503). It wishes to be asked after `retryAfter`, and has just given the segment to
-        /// `holders`.
-        case busy(retryAfter: Duration, holders: [NodeName])
+        /// `suppliers`.
+        case busy(retryAfter: Duration, suppliers: [NodeName])
         /// The peer is alive but accepted no connection, because too many others connect to it.
         case peerOverloaded
         /// The peer refuses to serve this node (403).
@@ -184,7 +184,7 @@ package struct PeerSelector: Sendable {
             // Its readers would have had the bytes from another source long before.
             if isSlow { backOff(peer, from: limits.stallBackOff, now) }
         case .absent, .disowned:
-            // A holder that does not know the blob has a wrong record, so it is useless for all segments, also as a
+            // A supplier that does not know the blob has a wrong record, so it is useless for all segments, also as a
             // parent. A node that was only asked to fetch may still be loading the chunk index.
             if outcome == .disowned, !fetch {
                 outlook.noteDisowned(blob, by: peer, until: now + limits.passedFor)
@@ -200,12 +200,12 @@ package struct PeerSelector: Sendable {
                     notes.noteAbsent(peer, until: now + limits.maxBusy / 4)
                 }
             }
-        case .busy(let retryAfter, let holders):
+        case .busy(let retryAfter, let suppliers):
             let wish = min(max(retryAfter, limits.minBusy), limits.maxBusy)
             noteBusy(peer, blob, segment, fetch: fetch, wish: wish, now)
-            let others = holders.prefix(SegmentNotes.maxEntries).filter { $0 != own }
+            let others = suppliers.prefix(SegmentNotes.maxEntries).filter { $0 != own }
             note(blob, segment, now) { notes in
-                for holder in others.reversed() { notes.noteHint(holder, until: now + limits.passedFor) }
+                for supplier in others.reversed() { notes.noteHint(supplier, until: now + limits.passedFor) }
             }
         case .peerOverloaded:
             // The peer keeps its place in the tree. The node with the next score would ask the registry for bytes that

@@ -31,8 +31,8 @@ package struct UploadAdmission: Sendable {
     package enum Answer: Equatable, Sendable {
         /// Send the bytes, then call `finish`.
         case serve(ticket: UInt64)
-        /// Ask again after `retryAfter`, or ask one of `holders`.
-        case busy(retryAfter: Duration, holders: [NodeName])
+        /// Ask again after `retryAfter`, or ask one of `suppliers`.
+        case busy(retryAfter: Duration, suppliers: [NodeName])
     }
 
     private struct Upload: Sendable {
@@ -68,7 +68,7 @@ package struct UploadAdmission: Sendable {
         let room = rank <= .relayed ? limits.uploads : limits.uploads - limits.demandReserve
         guard uploads.count < room, byPeer[peer, default: 0] < limits.perPeer,
             bySegment[key, default: 0] < limits.perSegment
-        else { return .busy(retryAfter: limits.retryAfter, holders: hints(key, for: peer, now)) }
+        else { return .busy(retryAfter: limits.retryAfter, suppliers: hints(key, for: peer, now)) }
         let ticket = nextTicket
         nextTicket += 1
         uploads[ticket] = Upload(peer: peer, key: key)

@@ -5,7 +5,7 @@ import Logging
 import PeerNetwork
 import Synchronization
 
-/// Decides when a new node has joined well enough to look up holders. A value: time is an argument.
+/// Decides when a new node has joined well enough to look up suppliers. A value: time is an argument.
 struct JoinWait {
     /// Members arrive in rounds of 50 ms, and the trackers of a blob follow from the whole list.
     static let quietTime: Duration = .milliseconds(200)

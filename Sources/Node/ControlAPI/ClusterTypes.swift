@@ -125,7 +125,7 @@ package struct UnansweredNode: Codable, Equatable, Sendable {
     }
 }
 
-/// How much of an image one node has.
+/// How much of an image one node has. The name is that of the published schema; the node need not be a holder.
 package struct ImageHolder: Codable, Equatable, Sendable {
     package var node: String
     package var residentBytes: UInt64

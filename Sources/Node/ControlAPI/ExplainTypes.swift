@@ -9,7 +9,7 @@ package struct ExplainRequest: Codable, Equatable, Sendable {
     package init(subject: String) { self.subject = subject }
 }
 
-/// One node that has some of a blob, or wants it.
+/// One node that has some of a blob, or wants it. The name is that of the published schema.
 package struct ExplainedHolder: Codable, Equatable, Sendable {
     package var node: String
     package var zone: String

@@ -21,7 +21,7 @@ struct DistributionCommand: ParsableCommand {
     @Option(help: "Size of a chunk in KiB.")
     var chunk = 512
 
-    @Option(help: "Fetch objects of the chunk size instead of chunks: part, document, blob or piece.")
+    @Option(help: "Fetch objects of the chunk size instead of chunks: part, document or piece.")
     var objects: PeerSearch.Kind?
 
     @Option(help: "Zones the nodes are spread over.")

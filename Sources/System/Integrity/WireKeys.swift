@@ -69,17 +69,17 @@ extension WireID {
         return key.authenticate(Array("chunkd \(kind) 2\0".utf8) + digests)
     }
 
-    /// The name by which `asker` asks `holder` for a chunk, a part of an image or a layer: its digest, or, under `key`,
-    /// HMAC("chunkd name 2\0" + digest + asker + "\0" + holder).
+    /// The name by which `asker` asks `supplier` for a chunk, a part of an image or a layer: its digest, or, under `key`,
+    /// HMAC("chunkd name 2\0" + digest + asker + "\0" + supplier).
     ///
     /// Each side knows the other's node name from its certificate. So a node that repeats a name which it received gets
     /// nothing for it, since it is another asker.
     package static func name(
-        of digest: Digest, key: ManifestKey?, asker: NodeName, holder: NodeName
+        of digest: Digest, key: ManifestKey?, asker: NodeName, supplier: NodeName
     ) -> WireID {
         guard let key else { return WireID(digest) }
         // Node names hold no zero byte, so no two pairs give the same message.
-        let pair = Array(asker.text.utf8) + [0] + Array(holder.text.utf8)
+        let pair = Array(asker.text.utf8) + [0] + Array(supplier.text.utf8)
         return key.authenticate(Array("chunkd name 2\0".utf8) + digest.rawBytes + pair)
     }
 }

@@ -181,11 +181,10 @@ import Testing
 
     // MARK: - Metadata and whole layers
 
-    @Test(arguments: [PeerSearch.Kind.blob, .piece])
-    func wholeLayersLeaveTheRegistryOnce(_ kind: PeerSearch.Kind) throws {
+    @Test func wholeLayersLeaveTheRegistryOnce() throws {
         // The first few objects are fetched before the nodes know each other, so the target needs a full-size image.
         var options = options(40, mebibytes: 1024)
-        (options.objects, options.chunkBytes) = (kind, 4 << 20)
+        (options.objects, options.chunkBytes) = (.piece, 4 << 20)
         let report = DistributionSimulation.run(options)
         #expect(report.violations.isEmpty, "\(report.text)")
         #expect(try #require(report["registry copies"]) <= 1.1, "\(report.text)")

@@ -12,7 +12,7 @@ import Zstandard
 
 @testable import Cluster
 
-/// A holder has a private blob of three chunks, of which the last is missing.
+/// A supplier has a private blob of three chunks, of which the last is missing.
 @Suite struct DeltaTests {
     private let chunks: [[UInt8]]
     private let id: WireID
@@ -27,7 +27,7 @@ import Zstandard
         let index = try ChunkIndex(chunks: chunks.enumerated().map { (UInt64($0 + 1) * 8192, SHA256.hash($1)) })
         let (blob, key) = (BlobKey(blob: index[0].digest, index: index[1].digest), ManifestKey(manifest: [1]))
         id = WireID.blob(blob.blob, index: blob.index, key: key)
-        (asker, table) = (try #require(NodeName("asker")), BlobTable(own: try #require(NodeName("holder"))))
+        (asker, table) = (try #require(NodeName("asker")), BlobTable(own: try #require(NodeName("supplier"))))
         file = try File.memory(name: "blob")
         try file.writeAll(Array(chunks.joined()), at: 0)
         table.share(blob, as: id, key: key, layout: BlobLayout(raw: index))
@@ -38,7 +38,7 @@ import Zstandard
 
     private func offer(_ bases: [[Int]], proving proven: [[Int]]? = nil, with swarm: Swarm? = nil) throws -> DeltaOffer
     {
-        let proof = (swarm ?? self.swarm).proof(of: proven ?? bases, in: id, asker: asker, holder: table.own)
+        let proof = (swarm ?? self.swarm).proof(of: proven ?? bases, in: id, asker: asker, supplier: table.own)
         return DeltaOffer(blob: id, proof: try #require(proof), bases: bases)
     }
 

@@ -6,5 +6,5 @@ import Gossip
     require((try? NodeReport(decoding: report.encoded())) == report, "writing and reading changes the report")
     var tally = ClusterTally(unixSeconds: 1000)
     for name in ["a", "b"] { tally.add(report, name: name, zone: "", version: "") }
-    require(tally.images.values.allSatisfy { $0.holders.count == 2 }, "a node does not hold an image exactly once")
+    require(tally.images.values.allSatisfy { $0.suppliers.count == 2 }, "a node does not hold an image exactly once")
 }

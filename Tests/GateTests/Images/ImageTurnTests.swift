@@ -5,7 +5,7 @@ import Testing
 @testable import Gate
 
 @Suite struct ImageTurnTests {
-    @Test func theHolderSeesAWaitingThread() throws {
+    @Test func theOwnerSeesAWaitingThread() throws {
         let turn = ImageTurn()
         let seen: [Bool] = try turn.withLock { _ in
             let alone: [Bool] = [turn.isFree, turn.isContended]

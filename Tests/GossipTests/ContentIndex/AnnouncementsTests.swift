@@ -76,7 +76,7 @@ import Testing
         #expect(!isNews)
         let calls = run(&announcements, index, 0..<60)
         for blob in blobs { #expect(told(calls, blob) == index.trackers(of: blob).filter { $0 != own }.sorted()) }
-        // A node with all chunks asks for no holders.
+        // A node with all chunks asks for no suppliers.
         #expect(calls.allSatisfy { $0.sought.isEmpty })
         let later = run(&announcements, index, 60..<3_600)
         #expect(later.isEmpty)

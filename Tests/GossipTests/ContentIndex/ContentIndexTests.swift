@@ -20,8 +20,9 @@ import Testing
         return index
     }
 
-    private func holders(_ index: ContentIndex, _ chunk: Int, for asker: Int = 99, at now: Duration = .zero) -> [Int] {
-        index.holders(ofChunk: chunk, of: 8, in: blob, for: node(asker), now: now)
+    private func suppliers(_ index: ContentIndex, _ chunk: Int, for asker: Int = 99, at now: Duration = .zero) -> [Int]
+    {
+        index.suppliers(ofChunk: chunk, of: 8, in: blob, for: node(asker), now: now)
             .compactMap { Int($0.node.text.dropFirst("node-".count)) }
     }
 
@@ -69,16 +70,16 @@ import Testing
         #expect(apply(&index, node(1), blob, boot: 900, version: 6, payload: [1], now: .zero) == .stale)
     }
 
-    @Test func holdersAreLiveHaveTheChunkAndAreNotTheAsker() {
+    @Test func suppliersAreLiveHaveTheChunkAndAreNotTheAsker() {
         var index = index(complete: [1, 2], half: [3])
-        #expect(Set(holders(index, 0)) == [1, 2, 3])
-        #expect(Set(holders(index, 7)) == [1, 2])
-        #expect(holders(index, 7, for: 1) == [2])
+        #expect(Set(suppliers(index, 0)) == [1, 2, 3])
+        #expect(Set(suppliers(index, 7)) == [1, 2])
+        #expect(suppliers(index, 7, for: 1) == [2])
         index.forget(node(2), now: .zero)
-        #expect(holders(index, 7) == [1])
+        #expect(suppliers(index, 7) == [1])
         // Records of a node the membership does not know are not heeded.
         _ = index.apply(node(8), blob, version: 1, payload: [3], now: .zero)
-        #expect(holders(index, 7) == [1])
+        #expect(suppliers(index, 7) == [1])
     }
 
     @Test func aNodeThatComesBackSoonHasWhatItSaidBefore() {
@@ -86,13 +87,13 @@ import Testing
         index.forget(node(1), now: .zero)
         index.sweep(now: .seconds(599))
         index.setMember(node(1), zone: "", now: .seconds(599))
-        #expect(holders(index, 7) == [1])
+        #expect(suppliers(index, 7) == [1])
         index.forget(node(1), now: .seconds(600))
         index.sweep(now: .seconds(1200))
         #expect(index.recordCount == 0)
         #expect(index.nodeCount == 0)
         index.setMember(node(1), zone: "", now: .seconds(1201))
-        #expect(holders(index, 7).isEmpty)
+        #expect(suppliers(index, 7).isEmpty)
     }
 
     @Test func aNumberGivenToAnotherNodeTakesNothingAlong() {
@@ -101,12 +102,12 @@ import Testing
         index.sweep(now: .seconds(600))
         index.setMember(node(2), zone: "", now: .seconds(600))
         #expect(index.record(of: node(2), blob) == nil)
-        #expect(holders(index, 0, at: .seconds(600)).isEmpty)
+        #expect(suppliers(index, 0, at: .seconds(600)).isEmpty)
     }
 
     @Test func theAskersZoneComesFirst() {
         let index = index(complete: [1, 2, 3, 4, 99], zone: { $0 == 3 || $0 == 99 ? "b" : "a" })
-        let found = index.holders(ofChunk: 0, of: 8, in: blob, for: node(99), now: .zero)
+        let found = index.suppliers(ofChunk: 0, of: 8, in: blob, for: node(99), now: .zero)
         #expect(found.map(\.isSameZone) == [true, false, false, false])
         #expect(found.first?.node == node(3))
     }
@@ -117,7 +118,7 @@ import Testing
         // 128 chunks, the first of two in each bucket: half or more.
         let bits = [UInt8](repeating: 0x55, count: 16)
         _ = index.apply(node(2), blob, version: 1, ContentRecord(residency: bits, chunkCount: 128), now: .zero)
-        let found = index.holders(ofChunk: 3, of: 128, in: blob, for: node(99), now: .zero)
+        let found = index.suppliers(ofChunk: 3, of: 128, in: blob, for: node(99), now: .zero)
         #expect(found.map(\.probability) == [1, 0.75])
         #expect(found.map(\.node) == [node(1), node(2)])
     }
@@ -126,13 +127,13 @@ import Testing
         var index = index(complete: [1], half: [2])
         index.learn(node(1), blob, try #require(ResidencyWindow(first: 0, bits: [0x01])), now: .zero)
         index.learn(node(2), blob, try #require(ResidencyWindow(first: 0, bits: [0xFF])), now: .zero)
-        #expect(holders(index, 7) == [2], "node 1 claimed it and has not got it, node 2 has it by now")
-        #expect(Set(holders(index, 0)) == [1, 2])
+        #expect(suppliers(index, 7) == [2], "node 1 claimed it and has not got it, node 2 has it by now")
+        #expect(Set(suppliers(index, 0)) == [1, 2])
         // "Not here" is soon forgotten, "here" later.
-        #expect(Set(holders(index, 7, at: .seconds(3))) == [1, 2])
-        #expect(holders(index, 7, at: .seconds(61)) == [1])
+        #expect(Set(suppliers(index, 7, at: .seconds(3))) == [1, 2])
+        #expect(suppliers(index, 7, at: .seconds(61)) == [1])
         index.learn(node(2), blob, chunk: 7, isResident: true, now: .seconds(61))
-        #expect(Set(holders(index, 7, at: .seconds(61))) == [1, 2])
+        #expect(Set(suppliers(index, 7, at: .seconds(61))) == [1, 2])
     }
 
     @Test func exactResidencyIsBoundedPerBlob() throws {
@@ -141,13 +142,13 @@ import Testing
         for number in 1...200 { index.learn(node(number), blob, window, now: .zero) }
         #expect(index.byteCount < 200 * 400 + 64 * 100)
         // The latest 64 are known to lack it; of the others enough are left.
-        #expect(holders(index, 0).count == 16)
-        #expect(holders(index, 0).allSatisfy { $0 <= 136 })
+        #expect(suppliers(index, 0).count == 16)
+        #expect(suppliers(index, 0).allSatisfy { $0 <= 136 })
     }
 
-    @Test func askersLookAtDifferentHoldersFirst() {
+    @Test func askersLookAtDifferentSuppliersFirst() {
         let index = index(complete: Array(1...1000))
-        let firsts = Set((2000..<2100).compactMap { holders(index, 0, for: $0).first })
+        let firsts = Set((2000..<2100).compactMap { suppliers(index, 0, for: $0).first })
         #expect(firsts.count > 50)
     }
 
@@ -170,17 +171,17 @@ import Testing
         #expect(!isMember)
     }
 
-    @Test func whoIsRefusedDoesNotTakeAnothersPlaceAmongTheHolders() {
+    @Test func whoIsRefusedDoesNotTakeAnothersPlaceAmongTheSuppliers() {
         let index = index(complete: Array(1...99))
-        let found = index.holders(ofChunk: 0, of: 8, in: blob, for: node(99), now: .zero) { $0 >= node(50) }
-        #expect(found.count == index.limits.holders)
+        let found = index.suppliers(ofChunk: 0, of: 8, in: blob, for: node(99), now: .zero) { $0 >= node(50) }
+        #expect(found.count == index.limits.suppliers)
         #expect(found.allSatisfy { $0.node >= node(50) })
     }
 
     @Test func goneRecordsLeaveAfterTwoSweeps() {
         var index = index(complete: [1, 2])
         _ = index.apply(node(1), blob, version: 9, payload: [4], now: .zero)
-        #expect(holders(index, 0) == [2])
+        #expect(suppliers(index, 0) == [2])
         #expect(index.interested(in: blob) == [node(2)])
         index.sweep(now: .seconds(60))
         #expect(apply(&index, node(1), blob, version: 8, payload: [3], now: .zero) == .stale)
@@ -202,10 +203,10 @@ import Testing
         #expect(index.record(of: node(1), blob) == ContentRecord(.complete))
         // That it has more by now may be so: asking it costs little.
         index.hear(blob, [named(2, ContentRecord(.complete))], now: .seconds(1))
-        #expect(Set(holders(index, 0)) == [1, 2])
+        #expect(Set(suppliers(index, 0)) == [1, 2])
         _ = index.apply(node(2), blob, version: 2, ContentRecord(.gone), now: .seconds(2))
         index.hear(blob, [named(2, ContentRecord(.complete))], now: .seconds(3))
-        #expect(holders(index, 0) == [1])
+        #expect(suppliers(index, 0) == [1])
     }
 
     @Test func whomNoTrackerNamesAnyMoreIsForgotten() {

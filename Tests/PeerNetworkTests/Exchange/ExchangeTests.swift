@@ -129,20 +129,21 @@ import Testing
         await node.server.stop()
     }
 
-    @Test func refusalsAndHoldersAreTold() async throws {
+    @Test func refusalsAndSuppliersAreTold() async throws {
         let supplier = try FakeSupplier()
         let node = try await Node(try await pki.store("b"), supplier: supplier)
         let client = PeerClient(store: try await pki.store("a"), limits: .patient)
         supplier.always(.refused(.policy))
         #expect(try await fetch(client, supplier.request(0), node).0 == .refused(reason: "policy"))
-        let holders = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
-        supplier.always(.busy(retryAfter: .milliseconds(1500), holders: holders))
+        let suppliers = [try TestAuthority.name("c"), try TestAuthority.name("d.zone")]
+        supplier.always(.busy(retryAfter: .milliseconds(1500), suppliers: suppliers))
         #expect(
-            try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .seconds(2), holders: holders))
+            try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .seconds(2), suppliers: suppliers)
+        )
         // This is the answer of a node without a free upload slot. Rounded up to a second, the wait would be twenty
         // times as long.
-        supplier.always(.busy(retryAfter: .milliseconds(50), holders: []))
-        #expect(try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .zero, holders: []))
+        supplier.always(.busy(retryAfter: .milliseconds(50), suppliers: []))
+        #expect(try await fetch(client, supplier.request(0), node).0 == .busy(retryAfter: .zero, suppliers: []))
         await client.shutDown()
         await node.server.stop()
     }

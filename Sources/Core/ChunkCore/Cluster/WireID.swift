@@ -1,7 +1,7 @@
 /// The id of a blob, or the name of a chunk, as it goes over the wire between peers: 32 bytes.
 ///
 /// In a public image, a blob's id is SHA-256("chunkd blob 1\0" + blob digest + index digest) and a chunk's name is its
-/// digest. In an image that needed credentials, both are an HMAC-SHA256 under a key that only a holder of the
+/// digest. In an image that needed credentials, both are an HMAC-SHA256 under a key that only a reader of the
 /// manifest's bytes can compute (`Integrity/WireKeys.swift`). So a `WireID` is not a `Digest`: it proves nothing about
 /// bytes, and bytes are never checked against it.
 ///

@@ -2,21 +2,21 @@ import ChunkCore
 
 extension ContentIndex {
     /// Returns live nodes that may have a chunk, best first: nodes of the asker's zone come before all others, and
-    /// likelier holders before less likely ones. The order of equal nodes differs from asker to asker, so that not all
+    /// likelier suppliers before less likely ones. The order of equal nodes differs from asker to asker, so that not all
     /// ask the same node. The asker itself is never among them.
     ///
     /// A reply counts more than gossip. When there are many nodes, only some are returned. Nodes that `isUsable`
     /// refuses are left out.
-    package func holders(
+    package func suppliers(
         ofChunk chunk: Int, of chunkCount: Int, in blob: WireID, for asker: NodeName, now: Duration,
         where isUsable: (NodeName) -> Bool = { _ in true }
-    ) -> [Holder] {
+    ) -> [Supplier] {
         guard let table = blobs[blob] else { return [] }
         let own = nodes.number(of: asker)
         let zone = own.map { nodes[$0].zone } ?? 0
         let salt = Rendezvous.hash(of: asker)
-        var near = Candidates(limit: limits.holders)
-        var far = Candidates(limit: limits.holders)
+        var near = Candidates(limit: limits.suppliers)
+        var far = Candidates(limit: limits.suppliers)
 
         func offer(_ number: UInt32, _ probability: Double) {
             let node = nodes[number]
@@ -43,7 +43,7 @@ extension ContentIndex {
             guard entry.state == .complete || entry.state == .partial, !told.contains(entry.node) else { continue }
             offer(entry.node, entry.record.probability(ofChunk: chunk, of: chunkCount))
         }
-        return near.holders(isSameZone: true) + far.holders(isSameZone: false)
+        return near.suppliers(isSameZone: true) + far.suppliers(isSameZone: false)
     }
 
     /// Keeps the first `limit` candidates that are offered.
@@ -61,11 +61,11 @@ extension ContentIndex {
 
         mutating func add(_ one: One) { if !isFull { list.append(one) } }
 
-        func holders(isSameZone: Bool) -> [Holder] {
+        func suppliers(isSameZone: Bool) -> [Supplier] {
             list.sorted { a, b in
                 a.probability == b.probability
                     ? (a.order, a.name) < (b.order, b.name) : a.probability > b.probability
-            }.map { Holder(node: $0.name, probability: $0.probability, isSameZone: isSameZone) }
+            }.map { Supplier(node: $0.name, probability: $0.probability, isSameZone: isSameZone) }
         }
     }
 

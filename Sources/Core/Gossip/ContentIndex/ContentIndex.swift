@@ -34,8 +34,8 @@ package struct ContentIndex: Sendable {
         package var believed = Duration.seconds(5 * 3600)
         /// Time after which a node no longer counts as interested, if trackers named other nodes but not this one.
         package var unnamed = Duration.seconds(60)
-        /// Maximum number of holders from the asker's zone in one answer, and of holders from other zones.
-        package var holders = 16
+        /// Maximum number of suppliers from the asker's zone in one answer, and of suppliers from other zones.
+        package var suppliers = 16
 
         package init() {}
     }
@@ -51,7 +51,7 @@ package struct ContentIndex: Sendable {
     }
 
     /// A node that may have a chunk.
-    package struct Holder: Equatable, Sendable {
+    package struct Supplier: Equatable, Sendable {
         package let node: NodeName
         /// The probability that it has the chunk: 1 when it said so in a reply or has the whole blob.
         package let probability: Double
@@ -108,7 +108,7 @@ package struct ContentIndex: Sendable {
         return true
     }
 
-    /// Notes that a node is dead or has left. It no longer counts as a holder and gets no requests, but its records are
+    /// Notes that a node is dead or has left. It no longer counts as a supplier and gets no requests, but its records are
     /// kept for a while.
     package mutating func forget(_ name: NodeName, now: Duration) {
         guard let number = nodes.number(of: name), nodes[number].isLive else { return }

@@ -14,7 +14,7 @@ package struct ClusterTally: Sendable {
         package let unlistedImages: Int
     }
 
-    package struct Holder: Sendable {
+    package struct Supplier: Sendable {
         /// An index into `nodes`.
         package let node: Int32
         package let isComplete: Bool
@@ -25,7 +25,7 @@ package struct ClusterTally: Sendable {
         package let rawBytes: UInt64
         package let manifest: Digest?
         package var references: [String] = []
-        package var holders: [Holder] = []
+        package var suppliers: [Supplier] = []
         package var retention: NodeReport.Retention?
         var isRetentionFromHolder: Bool = false
 
@@ -42,9 +42,9 @@ package struct ClusterTally: Sendable {
 
         /// False if the node has listed the image before.
         fileprivate mutating func add(_ image: NodeReport.Image, node: Int32) -> Bool {
-            guard holders.last?.node != node else { return false }
-            holders.append(
-                Holder(
+            guard suppliers.last?.node != node else { return false }
+            suppliers.append(
+                Supplier(
                     node: node, isComplete: image.residentBytes == image.rawBytes, residentBytes: image.residentBytes))
             for name in image.references where references.count < maxReferences && !references.contains(name) {
                 references.append(name)

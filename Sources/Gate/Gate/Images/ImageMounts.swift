@@ -159,7 +159,7 @@ final class ImageMounts: Sendable {
     }
 
     /// What keeps an unmounted image alive.
-    func holder(of digest: Digest) -> String {
+    func user(of digest: Digest) -> String {
         tolerating("cannot find the users of an image") { try user(of: digest) } ?? Self.unnamedUse
     }
 

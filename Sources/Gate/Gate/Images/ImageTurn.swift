@@ -7,7 +7,7 @@ final class ImageTurn: Sendable {
     private let users = Atomic<Int>(0)
 
     var isFree: Bool { users.load(ordering: .relaxed) == 0 }
-    /// Whether a thread waits for the holder, so that optional work should end.
+    /// Whether a thread waits for the owner, so that optional work should end.
     var isContended: Bool { users.load(ordering: .relaxed) > 1 }
 
     func withLock<Result, Failure: Error>(

@@ -207,7 +207,7 @@ final class SnapshotLayers: Sendable {
             unwanted.withLock { $0[image] = (chain, .now) }
             log.log(
                 .info, "a removed layer keeps its space while it is in use",
-                ["snapshot": "\(id)", "user": images.mounts.holder(of: image)])
+                ["snapshot": "\(id)", "user": images.mounts.user(of: image)])
         }
         skeletons.release(.layer(id))
     }

@@ -30,7 +30,7 @@ package struct FuseRead: Sendable {
 /// file waits until it is answered with bytes. This engine is for kernels without pre-content events.
 ///
 /// It is mounted nowhere: EROFS opens its files by the descriptor of its root, and no other process can reach them.
-/// When all holders of its requests are gone, every read fails (EIO). Thread-safe.
+/// When all owners of its requests are gone, every read fails (EIO). Thread-safe.
 package final class DeviceFiles: ReaderAnswers {
     package let channel: FuseChannel
     /// The root directory.

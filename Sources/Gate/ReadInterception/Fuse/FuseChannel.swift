@@ -5,7 +5,7 @@ import Synchronization
 
 /// The kernel's requests to one file system in user space, and our answers.
 ///
-/// A request that is being answered is in the journal, so that the next process can answer it. When all holders of
+/// A request that is being answered is in the journal, so that the next process can answer it. When all owners of
 /// `requests` are gone, every request fails. Thread-safe.
 package final class FuseChannel: Sendable {
     /// The descriptor of /dev/fuse.

@@ -107,9 +107,9 @@ package final class AgentService: ControlService {
         let manifest: Digest? = request.manifest.flatMap { Digest($0) }
         let repositories: [String] = request.repositories ?? []
         let unseen: ReusingPull?
-        if let holder = Digest(request.source ?? ""), let manifest, let own = try? Reference(repositories.first ?? "") {
+        if let origin = Digest(request.source ?? ""), let manifest, let own = try? Reference(repositories.first ?? "") {
             // This is from Docker's plugin. Docker never gives the mirror its credentials.
-            unseen = ReusingPull(chain: chain, holder: holder, image: own.byDigest(manifest))
+            unseen = ReusingPull(chain: chain, origin: origin, image: own.byDigest(manifest))
         } else {
             reply.mayHaveMissedPull = await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt)
             guard !reply.mayHaveMissedPull, let source = try? Reference(request.source ?? ""), let manifest else {

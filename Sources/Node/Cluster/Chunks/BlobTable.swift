@@ -52,11 +52,11 @@ struct BlobTable {
         guard !isLeaving else { return .answer(.refused(.leaving)) }
         // An unknown blob, an unknown number and a wrong name look the same from outside.
         guard let key = byID[request.blob], let swarm = swarms[key],
-            swarm.name(of: request.at, in: request.blob, asker: peer, holder: own) == request.chunk
+            swarm.name(of: request.at, in: request.blob, asker: peer, supplier: own) == request.chunk
         else { return .answer(.absent(nil)) }
         if swarm.isResident(request.at) {
             // The gate's descriptor comes a moment after the connection to it, and no event here tells when.
-            guard let file = swarm.file else { return .answer(.busy(retryAfter: .zero, holders: [])) }
+            guard let file = swarm.file else { return .answer(.busy(retryAfter: .zero, suppliers: [])) }
             return serve(request, peer, swarm, file, now)
         }
         if retained.contains(key) { return .answer(.absent(swarm.window(around: request.at))) }
@@ -71,7 +71,7 @@ struct BlobTable {
         if mayWait, hasAsked || isInFlight { return .wait(key) }
         // The chunk is still being fetched. After "absent" the peer would pass this node over and ask the registry once
         // more.
-        if request.fetch, isInFlight { return .answer(.busy(retryAfter: .zero, holders: [])) }
+        if request.fetch, isInFlight { return .answer(.busy(retryAfter: .zero, suppliers: [])) }
         return .answer(.absent(swarm.window(around: request.at)))
     }
 
@@ -86,7 +86,7 @@ struct BlobTable {
             }
         let segment = swarm.layout.segment(of: request.at)
         switch admission.ask(peer, request.blob, segment: segment, rank: rank, now: now) {
-        case .busy(let retryAfter, let holders): return .answer(.busy(retryAfter: retryAfter, holders: holders))
+        case .busy(let retryAfter, let suppliers): return .answer(.busy(retryAfter: retryAfter, suppliers: suppliers))
         case .serve(let ticket):
             let run: Range<Int> = swarm.run(from: request.at, limit: request.count)
             let bytes = ChunkBytes(

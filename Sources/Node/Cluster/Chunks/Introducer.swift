@@ -50,7 +50,9 @@ final class Introducer: Sendable {
             }
             table.swarms[blob]?.introductions = introductions
             return peers.compactMap { peer in
-                swarm.name(of: 0, asker: view.own, holder: peer).map { Request(peer: peer, blob: swarm.id, proof: $0) }
+                swarm.name(of: 0, asker: view.own, supplier: peer).map {
+                    Request(peer: peer, blob: swarm.id, proof: $0)
+                }
             }
         }
     }

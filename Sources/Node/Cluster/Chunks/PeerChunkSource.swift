@@ -148,7 +148,7 @@ package final class PeerChunkSource: PeerFetcher {
             isReaderBlocked: plan.rank == .demand)
         return blobs.table.withLock { table in
             guard let swarm = table.swarms[asked.blob],
-                let chunk = swarm.name(of: plan.chunks.lowerBound, asker: view.own, holder: name)
+                let chunk = swarm.name(of: plan.chunks.lowerBound, asker: view.own, supplier: name)
             else { return nil }
             let rank: PeerRank =
                 switch plan.rank {
@@ -197,9 +197,9 @@ package final class PeerChunkSource: PeerFetcher {
                 .notFound(chunk: asking.request.at, residency: note(residency)),
                 RangeEnd(Self.source, failure: isDeclined ? .absent : .transient(retryAfter: nil), word: "absent")
             )
-        case .busy(let retryAfter, let holders):
+        case .busy(let retryAfter, let suppliers):
             return (
-                .busy(retryAfter: retryAfter, holders: holders),
+                .busy(retryAfter: retryAfter, suppliers: suppliers),
                 RangeEnd(Self.source, failure: .transient(retryAfter: nil), word: "busy")
             )
         case .refused(let reason):
@@ -222,7 +222,7 @@ package final class PeerChunkSource: PeerFetcher {
     package func complain(to peer: NodeName, of blob: BlobKey, chunk: Int) {
         view.quarantine(peer, because: "sent corrupt data for chunk \(chunk) of \(blob.blob)")
         guard let swarm = blobs.table.withLock({ $0.swarms[blob] }), let endpoint = view.endpoint(of: peer),
-            let name = swarm.name(of: chunk, asker: view.own, holder: peer)
+            let name = swarm.name(of: chunk, asker: view.own, supplier: peer)
         else { return }
         Task { [client] in
             // An error can be ignored: the peer is in quarantine in any case.

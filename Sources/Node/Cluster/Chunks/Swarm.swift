@@ -95,11 +95,11 @@ struct Swarm {
         chunk >= 0 && chunk < count && residency[chunk >> 3] >> UInt8(chunk & 7) & 1 == 1
     }
 
-    /// The name by which `asker` requests the chunk from `holder`; nil when there is no such chunk.
+    /// The name by which `asker` requests the chunk from `supplier`; nil when there is no such chunk.
     /// - Parameter blob: the id in the request, if it is not our own.
-    func name(of chunk: Int, in blob: WireID? = nil, asker: NodeName, holder: NodeName) -> WireID? {
+    func name(of chunk: Int, in blob: WireID? = nil, asker: NodeName, supplier: NodeName) -> WireID? {
         guard chunk >= 0, chunk < count, let at: Int = index(of: blob ?? id) else { return nil }
-        return WireID.name(of: layout.index[chunk].digest, key: ids[at].key, asker: asker, holder: holder)
+        return WireID.name(of: layout.index[chunk].digest, key: ids[at].key, asker: asker, supplier: supplier)
     }
 
     /// Takes the gate's record of resident chunks.

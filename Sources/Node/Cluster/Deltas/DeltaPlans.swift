@@ -61,7 +61,7 @@ package final class DeltaPlans: Sendable {
             guard let swarm = table.swarms[plan.base] else { return nil }
             let numbers: [[Int]] = wanted.map { $0.filter(swarm.isResident) }
             let (bases, id): ([Int: DeltaBase], WireID) = (swarm.bases(numbers), swarm.commonID)
-            guard !bases.isEmpty, let proof = swarm.proof(of: numbers, in: id, asker: table.own, holder: peer) else {
+            guard !bases.isEmpty, let proof = swarm.proof(of: numbers, in: id, asker: table.own, supplier: peer) else {
                 return nil
             }
             return OfferedDeltas(

@@ -104,7 +104,7 @@ extension PeerTransfers {
             offer.invitesDeltas(for: rank) ? $1.offer($0, for: chunks, of: blob.index, to: peer.name) : nil
         }
         let request = ChunkRequest(
-            chunk: blob.part(chunks.lowerBound).request(asker: view.own, holder: peer.name).part, blob: blob.id,
+            chunk: blob.part(chunks.lowerBound).request(asker: view.own, supplier: peer.name).part, blob: blob.id,
             at: chunks.lowerBound, count: chunks.count, rank: rank, wait: .zero, fetch: false, trace: nil,
             compression: offer, deltas: deltas?.offer)
         let sizes: [Int] = chunks.map { blob.index[$0].size }

@@ -57,7 +57,7 @@ package final class ImageSharing: Sendable {
         }
         guard isNew else { return add(layers, to: image) }
         guard isMounting else { return }
-        view.findHolders()
+        view.findSuppliers()
         let ids: [WireID] = shared.ids
         blobs.publish(ids)
         await trackers.seekAndConfirm(ids)
@@ -181,7 +181,7 @@ package final class ImageSharing: Sendable {
                 let hasWaited = await waiting.wait(for: .part(part), atMost: deadline - view.now) {
                     if case .coming = find(request, peer) { true } else { false }
                 }
-                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, holders: []) }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: []) }
             }
         }
     }
@@ -198,7 +198,7 @@ package final class ImageSharing: Sendable {
             var found = FoundPart.unknown
             for manifest in images.candidates(for: request) {
                 guard let image: SharedImage = images.all[manifest], image.first == request.blob,
-                    let number = request.number(among: image.digests, key: image.key, asker: peer, holder: view.own),
+                    let number = request.number(among: image.digests, key: image.key, asker: peer, supplier: view.own),
                     let part = image.digests[number]
                 else { continue }
                 if let open = image.parts[part] { return .here(open) }

@@ -161,24 +161,24 @@ package final class MetadataSharing: Sendable {
         if isFirst { changeMetadata(of: manifest) { ($0.avoided, $0.hasSlowTrackers) = ([], false) } }
         let began: Duration = now
         guard let shared = shared(manifest), !shared.hasSlowTrackers, !view.isAlone,
-            isFirst || !hasHolder(of: document, shared)
+            isFirst || !hasSupplier(of: document, shared)
         else { return }
         await trackers.seek([shared.id])
         if now - began > Self.quickTrackers { changeMetadata(of: manifest) { $0.hasSlowTrackers = true } }
-        guard isFirst, !hasHolder(of: document, shared) else { return }
+        guard isFirst, !hasSupplier(of: document, shared) else { return }
         await trackers.confirm([shared.id], within: trackers.timeToConfirm(since: began), onlyNewcomers: true)
     }
 
-    /// Asks trackers for the holders of several layers or public manifests, all at once. Earlier failures no longer count.
+    /// Asks trackers for the suppliers of several layers or public manifests, all at once. Earlier failures no longer count.
     package func seekMetadata(named names: [Digest]) async {
         for name in names { changeMetadata(of: name) { $0.avoided = [] } }
         if !view.isAlone { await trackers.seekAndConfirm(names.compactMap { shared($0)?.id }) }
     }
 
-    private func hasHolder(of document: MetadataDocument, _ shared: SharedMetadata) -> Bool {
+    private func hasSupplier(of document: MetadataDocument, _ shared: SharedMetadata) -> Bool {
         view.state.withLock { [now] state in
             let selector: PeerSelector = state.selector
-            return !state.index.holders(
+            return !state.index.suppliers(
                 ofChunk: document.chunk, of: SharedMetadata.chunkCount, in: shared.id, for: view.own, now: now
             ) { !shared.avoided.contains($0) && selector.isUsable($0, now: now) }.isEmpty
         }
@@ -204,7 +204,7 @@ package final class MetadataSharing: Sendable {
         guard let shared = shared(manifest), !shared.avoided.contains(peer), let endpoint = view.endpoint(of: peer)
         else { return nil }
         let request: PartRequest = PartRequest(
-            part: shared.name(of: number, asker: view.own, holder: peer), at: number, blob: shared.id, wait: wait)
+            part: shared.name(of: number, asker: view.own, supplier: peer), at: number, blob: shared.id, wait: wait)
         do {
             return try await withPeerTimeout(time, peer) {
                 try await self.download(request, from: endpoint, limit: limit)
@@ -238,7 +238,7 @@ package final class MetadataSharing: Sendable {
     /// Answers a request for a document. Nil when no metadata with that id is shared here.
     func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer? {
         guard let shared = state.withLock({ $0.byID[request.blob] }).flatMap(shared) else { return nil }
-        guard let number = request.at, shared.name(of: number, asker: peer, holder: view.own) == request.part else {
+        guard let number = request.at, shared.name(of: number, asker: peer, supplier: view.own) == request.part else {
             return .absent(nil)
         }
         func isComing() -> Bool { self.shared(shared.manifest)?.isComing(number, now: now) == true }
@@ -246,9 +246,9 @@ package final class MetadataSharing: Sendable {
         if file == nil, request.wait > .zero {
             let time: Duration = min(request.wait, PeerProtocol.maxWait)
             guard await waiting.wait(for: .part(shared.digest(of: number)), atMost: time, ifStill: isComing) else {
-                return .busy(retryAfter: WaitingRoom.overloadPause, holders: [])
+                return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: [])
             }
-            if isComing() { return .busy(retryAfter: .zero, holders: []) }
+            if isComing() { return .busy(retryAfter: .zero, suppliers: []) }
             file = await shared.supplier(number)
         }
         guard let file, let size = try? file.size(), size > 0 else { return .absent(nil) }

@@ -55,14 +55,14 @@ struct SharedImage {
 extension PartRequest {
     /// The place in `digests` of the part that the request names; nil when the name is not valid between these two
     /// nodes.
-    func number(among digests: [Digest?], key: ManifestKey?, asker: NodeName, holder: NodeName) -> Int? {
+    func number(among digests: [Digest?], key: ManifestKey?, asker: NodeName, supplier: NodeName) -> Int? {
         guard key != nil else {
             // A public name is the digest, and says by itself which part it is.
             let digest = Digest(rawBytes: part.rawBytes)
             return digest.flatMap { digests.firstIndex(of: $0) }
         }
         guard let at, digests.indices.contains(at), let digest = digests[at],
-            WireID.name(of: digest, key: key, asker: asker, holder: holder) == part
+            WireID.name(of: digest, key: key, asker: asker, supplier: supplier) == part
         else { return nil }
         return at
     }

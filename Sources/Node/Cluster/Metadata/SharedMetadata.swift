@@ -62,8 +62,8 @@ struct SharedMetadata {
 
     func digest(of number: Int) -> Digest { WireID.document(UInt32(clamping: number), of: manifest) }
 
-    func name(of number: Int, asker: NodeName, holder: NodeName) -> WireID {
-        WireID.name(of: digest(of: number), key: key, asker: asker, holder: holder)
+    func name(of number: Int, asker: NodeName, supplier: NodeName) -> WireID {
+        WireID.name(of: digest(of: number), key: key, asker: asker, supplier: supplier)
     }
 
     func isComing(_ number: Int, now: Duration) -> Bool {

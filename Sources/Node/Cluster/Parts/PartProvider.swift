@@ -70,7 +70,7 @@ package enum PartAnswer: Sendable {
         switch self {
         case .here(let file, let offset, let ended):
             .found([ChunkBytes(file: file, range: offset..<offset + size)], residency: nil, ended: ended)
-        case .coming: .busy(retryAfter: .zero, holders: [])
+        case .coming: .busy(retryAfter: .zero, suppliers: [])
         case .absent: .absent(nil)
         }
     }

@@ -92,11 +92,11 @@ package struct PartSet: Sendable {
     }
 
     /// The part that a request names; nil if the name is not valid between these two nodes.
-    func number(in asked: PartRequest, asker: NodeName, holder: NodeName) -> Int? {
+    func number(in asked: PartRequest, asker: NodeName, supplier: NodeName) -> Int? {
         if case .listed(_, let digests) = contents {
-            return asked.number(among: digests, key: key, asker: asker, holder: holder)
+            return asked.number(among: digests, key: key, asker: asker, supplier: supplier)
         }
         guard let piece = asked.at, (0..<count).contains(piece) else { return nil }
-        return part(piece).request(asker: asker, holder: holder).part == asked.part ? piece : nil
+        return part(piece).request(asker: asker, supplier: supplier).part == asked.part ? piece : nil
     }
 }

@@ -153,7 +153,7 @@ package final class PartTable: Sendable {
         -> ChunkAnswer?
     {
         let parts: PartSet = provider.parts
-        guard let number = parts.number(in: request, asker: peer, holder: view.own) else { return nil }
+        guard let number = parts.number(in: request, asker: peer, supplier: view.own) else { return nil }
         let part: PeerPart = parts.part(number)
         // As with chunks, only nodes below may ask, so that nodes never wait for each other in a circle.
         let mayFetch: Bool =
@@ -172,7 +172,7 @@ package final class PartTable: Sendable {
     /// Handles a complaint, if it is about a part that the peer may request.
     func check(_ complaint: PeerComplaint, from peer: NodeName) async {
         for provider in entries.withLock({ $0[complaint.blob]?.providers }) ?? [] {
-            guard let number = provider.parts.number(in: PartRequest(complaint), asker: peer, holder: view.own) else {
+            guard let number = provider.parts.number(in: PartRequest(complaint), asker: peer, supplier: view.own) else {
                 continue
             }
             if provider.parts.kind != .filePieces {

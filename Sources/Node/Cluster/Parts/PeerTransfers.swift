@@ -33,9 +33,9 @@ package struct PeerPart: Sendable {
     /// Replaces the caller's time limit, and lets one request use all of it.
     var timeLimit: Duration?
 
-    func request(asker: NodeName, holder: NodeName, isBackground: Bool = false) -> PartRequest {
+    func request(asker: NodeName, supplier: NodeName, isBackground: Bool = false) -> PartRequest {
         PartRequest(
-            part: .name(of: digest, key: key, asker: asker, holder: holder), at: number, blob: id,
+            part: .name(of: digest, key: key, asker: asker, supplier: supplier), at: number, blob: id,
             rank: isBackground ? .background : kind.isRelayed ? .ahead : .demand)
     }
 }
@@ -131,7 +131,8 @@ package final class PeerTransfers: Sendable {
         let result: ChunkFetchResult
         do {
             result = try await withPeerTimeout(time, peer.name) { [self] in
-                var request: PartRequest = part.request(asker: view.own, holder: peer.name, isBackground: isBackground)
+                var request: PartRequest = part.request(
+                    asker: view.own, supplier: peer.name, isBackground: isBackground)
                 (request.fetch, request.wait) = (asked.fetch, asked.wait)
                 // A parent asks its children before it responds. If both kinds of request shared their connections, two
                 // nodes could each wait for a request that is queued behind their own.
@@ -196,7 +197,7 @@ package final class PeerTransfers: Sendable {
         guard let endpoint = view.endpoint(of: peer) else { return }
         Task { [client, own = view.own] in
             for part in parts.prefix(Self.maxComplaints) {
-                let name: WireID = part.request(asker: own, holder: peer).part
+                let name: WireID = part.request(asker: own, supplier: peer).part
                 // An error can be ignored: the peer is skipped in any case.
                 try? await client.complain(PeerComplaint(chunk: name, blob: part.id, at: part.number), to: endpoint)
             }

@@ -61,7 +61,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
                 let hasWaited = await waiting.wait(for: .chunk(key, request.at), atMost: deadline - view.now) {
                     blobs.table.withLock { $0.swarms[key]?.isResident(request.at) == false }
                 }
-                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, holders: []) }
+                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: []) }
                 if Task.isCancelled { return .absent(nil) }
             }
         }
@@ -82,7 +82,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     ) async -> (residency: PeerResidency, chunkCount: Int)? {
         blobs.table.withLock { table in
             guard let key = table.byID[blob], let swarm = table.swarms[key],
-                swarm.name(of: 0, in: blob, asker: peer, holder: view.own) == proof,
+                swarm.name(of: 0, in: blob, asker: peer, supplier: view.own) == proof,
                 let residency = PeerResidency(first: 0, bits: swarm.residency)
             else { return nil }
             if !swarm.isComplete {
@@ -146,7 +146,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
         view.clusterMetrics.complaints.increment()
         let key = blobs.table.withLock { table -> BlobKey? in
             guard let key = table.byID[complaint.blob], let swarm = table.swarms[key],
-                swarm.name(of: complaint.at, in: complaint.blob, asker: peer, holder: view.own) == complaint.chunk,
+                swarm.name(of: complaint.at, in: complaint.blob, asker: peer, supplier: view.own) == complaint.chunk,
                 swarm.isResident(complaint.at)
             else { return nil }
             return key

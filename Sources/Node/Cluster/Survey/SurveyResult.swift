@@ -143,15 +143,15 @@ struct SurveyResult: Sendable {
     }
 
     private func images(_ named: [WireID: ClusterImage]) -> [ClusterImage] {
-        let total: Int = named.keys.reduce(0) { $0 + (tally.images[$1]?.holders.count ?? 0) }
+        let total: Int = named.keys.reduce(0) { $0 + (tally.images[$1]?.suppliers.count ?? 0) }
         let limit: Int = total <= Self.maxRows ? total : Self.maxRows / named.count
         let hasRetention: Bool = tally.nodes.contains { $0.summary.budget != nil }
         let rows: [ClusterImage] = named.compactMap { id, image in
-            guard let holders = tally.images[id]?.holders else { return nil }
+            guard let suppliers = tally.images[id]?.suppliers else { return nil }
             var row: ClusterImage = image
-            (row.nodeCount, row.completeCount) = (holders.count, holders.count(where: \.isComplete))
+            (row.nodeCount, row.completeCount) = (suppliers.count, suppliers.count(where: \.isComplete))
             if hasRetention { row.retention = Self.row(tally.images[id]?.retention) }
-            row.nodes = holders.sorted { $0.residentBytes < $1.residentBytes }.prefix(limit)
+            row.nodes = suppliers.sorted { $0.residentBytes < $1.residentBytes }.prefix(limit)
                 .map { ImageHolder(node: tally.nodes[Int($0.node)].name, residentBytes: $0.residentBytes) }
             row.nodes.sort { ($0.residentBytes, $0.node) < ($1.residentBytes, $1.node) }
             return row

@@ -40,7 +40,7 @@ struct ChunkLocator: Sendable {
     ) -> [LocatedChunk] {
         var plans = plans(for: answers.map(\.key), blobTable, scheduler)
         for number in plans.indices where expectsSources { plans[number].expectsPeer = true }
-        for number in plans.indices where isOnlyFromPeers(answers[number].key) { plans[number].keepOnlyHolders() }
+        for number in plans.indices where isOnlyFromPeers(answers[number].key) { plans[number].keepOnlySuppliers() }
         return zip(plans, answers).map { $0.located($1.key, locals: locals(of: $1.key, $1.locations, blobTable)) }
     }
 

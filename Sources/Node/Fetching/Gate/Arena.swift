@@ -7,10 +7,10 @@ import Synchronization
 /// processes.
 ///
 /// Pages exist from their first use only, so large slots cost nothing until a large chunk comes. `release` gives all of
-/// them back. The holder of a slot number is the slot's only writer until it is given back: `FetchScheduler` sees to
+/// them back. The owner of a slot number is the slot's only writer until it is given back: `FetchScheduler` sees to
 /// that.
 package final class Arena: @unchecked Sendable {
-    // @unchecked: the mapping never changes, and a slot's contents belong to its holder alone.
+    // @unchecked: the mapping never changes, and a slot's contents belong to its owner alone.
     package let file: File
     package let slotSize: Int
     package let slotCount: Int

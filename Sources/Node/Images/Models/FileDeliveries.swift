@@ -84,11 +84,11 @@ package final class FileDeliveries: Sendable {
     ///   - client: tells clients apart as far as that is possible.
     ///   - isResumed: whether the client may keep earlier bytes, which must then be right too.
     package func begin(_ model: Model, range: Range<UInt64>, client: String, isResumed: Bool) -> FileDelivery {
-        let holder = ReceiptTable.Holder(client: client, layer: model.content.layerID)
+        let recipient = ReceiptTable.Recipient(client: client, layer: model.content.layerID)
         let reader = FileReader(
-            model.content, range: range, holder: holder, receiptTable: receipts,
+            model.content, range: range, recipient: recipient, receiptTable: receipts,
             isResumed: isResumed, work: work
-        ) { [files] in files.draft(of: holder.layer, from: model.reference.name) }
+        ) { [files] in files.draft(of: recipient.layer, from: model.reference.name) }
         let task: Task<Void, Never> = Task { [self] in
             do {
                 try await opener.locks.holding(model.key.image) { [self] in

@@ -31,7 +31,7 @@ final class FileReader: Sendable {
     private let isStreamed: Bool
     /// The bytes that the client may have from other responses, earlier or parallel ones.
     private let kept: UInt64
-    private let holder: ReceiptTable.Holder
+    private let recipient: ReceiptTable.Recipient
     private let receiptTable: ReceiptTable
     private let work: WorkQueue
     private let draft: @Sendable () -> FilePuller.Draft?
@@ -39,11 +39,11 @@ final class FileReader: Sendable {
     private let settled = Signal()
 
     init(
-        _ content: FileContent, range: Range<UInt64>, holder: ReceiptTable.Holder, receiptTable: ReceiptTable,
+        _ content: FileContent, range: Range<UInt64>, recipient: ReceiptTable.Recipient, receiptTable: ReceiptTable,
         isResumed: Bool, work: WorkQueue, draft: @escaping @Sendable () -> FilePuller.Draft?
     ) {
         self.content = content
-        self.holder = holder
+        self.recipient = recipient
         self.receiptTable = receiptTable
         self.work = work
         self.draft = draft
@@ -78,14 +78,15 @@ final class FileReader: Sendable {
     /// Returns when all unverified bytes that the client has got are known to be right, or the file is passed through.
     func confirm() async throws {
         while true {
-            let receipts: [Receipt] = state.withLock { $0.unchecked } + receiptTable.receipts(of: holder, before: kept)
+            let receipts: [Receipt] =
+                state.withLock { $0.unchecked } + receiptTable.receipts(of: recipient, before: kept)
             if receipts.isEmpty || state.withLock({ $0.passed != nil }) { return }
             try await awaitDownload(atMost: nil)
             guard let stored: StoredFile = try state.withLock({ $0.stored })?.get() else { continue }
             for receipt in receipts {
                 try Task.checkCancellation()
                 guard try await stored.confirms(receipt) else { throw WrongBytesSent() }
-                receiptTable.remove(receipt, for: holder)
+                receiptTable.remove(receipt, for: recipient)
             }
             let checked = Set(receipts)
             state.withLock { $0.unchecked.removeAll(where: checked.contains) }
@@ -99,7 +100,7 @@ final class FileReader: Sendable {
 
     private func note(_ receipt: Receipt) {
         state.withLock { $0.unchecked.append(receipt) }
-        receiptTable.add(receipt, for: holder)
+        receiptTable.add(receipt, for: recipient)
     }
 
     private func awaitDownload(atMost limit: Duration?) async throws {

@@ -68,7 +68,7 @@ package struct ImageOpener {
         }
     }
 
-    /// Takes the image's lock. Its holder may be queued as background work, so the wait raises the image's layers.
+    /// Takes the image's lock. Its owner may be queued as background work, so the wait raises the image's layers.
     private func exclusively<Value: Sendable>(_ manifest: ResolvedManifest, _ body: () async throws -> Value)
         async throws -> Value
     {

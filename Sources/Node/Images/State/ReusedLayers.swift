@@ -19,10 +19,10 @@ package struct ReusingPull: Sendable {
     /// The pulled manifest in each other repository that the pull may use. Nil stands for one that is not known.
     var images: [Reference?]
 
-    /// For a pull whose repository and port are known. `holder` is the manifest that the snapshot came with.
-    package init(chain: Digest, holder: Digest, image: Reference) {
+    /// For a pull whose repository and port are known. `origin` is the manifest that the snapshot came with.
+    package init(chain: Digest, origin: Digest, image: Reference) {
         self.chain = chain
-        source = image.byDigest(holder)
+        source = image.byDigest(origin)
         images = [image]
     }
 

@@ -33,7 +33,7 @@ extension LayerPuller {
                 return try await rebuild(from: copy, routes, source, isLastResort: isLastResort, progress)
             } catch {
                 try Task.checkCancellation()
-                if error is NoHolder { tried.insert(copy.document.chunks?.digest) }
+                if error is NoSupplier { tried.insert(copy.document.chunks?.digest) }
                 if (error as? AgentError)?.refusal?.isFull == true { throw error }
                 if Self.isOfBytes(error) {
                     copy.cluster.metadata.noteWrongMetadata(of: copy.key.name, from: copy.peer)
@@ -46,7 +46,7 @@ extension LayerPuller {
         return nil
     }
 
-    private struct NoHolder: Error, CustomStringConvertible {
+    private struct NoSupplier: Error, CustomStringConvertible {
         let description: String = "no peer delivers all of its chunks"
     }
 
@@ -63,7 +63,7 @@ extension LayerPuller {
             blob = PeerBlob(key, index: try ChunkIndex(caibx: try await copy.read(.chunks, part)), key: copy.key)
         }
         // The registry's copy of such a layer is small.
-        guard blob?.index.rawSize ?? 0 <= limit else { throw NoHolder() }
+        guard blob?.index.rawSize ?? 0 <= limit else { throw NoSupplier() }
         if let index = blob?.index, let plan = await routes.deltas?(index, headers) {
             blob?.use(plan, of: copy.cluster.deltas)
         }
@@ -115,7 +115,7 @@ extension LayerPuller {
                             runs[number], of: blob, in: source.origin.name, within: timeout, isLastResort: isLastResort,
                             isBackground: source.isBackground(copy.layer.diffID), on: work)
                 }
-                guard let found else { throw NoHolder() }
+                guard let found else { throw NoSupplier() }
                 return found
             })
     }

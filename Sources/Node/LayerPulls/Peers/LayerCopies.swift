@@ -137,7 +137,7 @@ package struct LayerCopies: Sendable {
 
     // MARK: - From peers
 
-    /// Asks peers for the layers that have keys, one holder of each at a time, and passes the copies of each round to
+    /// Asks peers for the layers that have keys, one supplier of each at a time, and passes the copies of each round to
     /// `use`. It returns the layers that are still wanted.
     func search(
         _ layers: [OCIImage.Layer], _ known: LayerKeys.Keys, _ use: ([PeerCopy]) async -> Set<Digest>

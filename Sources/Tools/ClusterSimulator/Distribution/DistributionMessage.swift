@@ -17,7 +17,7 @@ enum DistributionMessage {
         /// All chunks that the node could give were sent.
         case over
         case absent(ResidencyWindow?)
-        case busy(retryAfter: Duration, holders: [NodeName])
+        case busy(retryAfter: Duration, suppliers: [NodeName])
     }
 
     case ask(Request)

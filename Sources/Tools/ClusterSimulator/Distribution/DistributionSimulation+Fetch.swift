@@ -196,9 +196,9 @@ extension DistributionSimulation {
                 node.index.learn(peer, wireID, window, now: simulation.now)
             }
             self.end(id, .notFound(chunk: range.plan.chunks.lowerBound, residency: window), at: node)
-        case .busy(let retryAfter, let holders):
+        case .busy(let retryAfter, let suppliers):
             counts.busy += 1
-            self.end(id, .busy(retryAfter: retryAfter, holders: holders), at: node)
+            self.end(id, .busy(retryAfter: retryAfter, suppliers: suppliers), at: node)
         }
     }
 

@@ -42,8 +42,8 @@ extension DistributionSimulation {
         switch node.admission.ask(
             nodes[upload.to].name, wireID, segment: segment, rank: upload.request.rank, now: simulation.now)
         {
-        case .busy(let retryAfter, let holders):
-            finish(id, at: node, .busy(retryAfter: retryAfter, holders: holders))
+        case .busy(let retryAfter, let suppliers):
+            finish(id, at: node, .busy(retryAfter: retryAfter, suppliers: suppliers))
             return false
         case .serve(let ticket):
             node.uploads[id]?.ticket = ticket
@@ -130,7 +130,7 @@ extension DistributionSimulation {
             // The node has no chunk, and names others that were never given one.
             noteAnswered(request.id, to: asker, at: node)
             let names = (0..<4).map { _ in nodes[Int(simulation.random.next() % UInt64(nodes.count))].name }
-            send(.end(id: request.id, .busy(retryAfter: .zero, holders: names)), from: node.number, to: asker)
+            send(.end(id: request.id, .busy(retryAfter: .zero, suppliers: names)), from: node.number, to: asker)
         case .stalling, nil: break
         }
     }
@@ -143,7 +143,7 @@ extension DistributionSimulation {
             guard registryStreams.count < options.registryRequests else {
                 counts.tooMany += 1
                 return send(
-                    .end(id: request.id, .busy(retryAfter: .seconds(1), holders: [])), from: options.nodes, to: from)
+                    .end(id: request.id, .busy(retryAfter: .seconds(1), suppliers: [])), from: options.nodes, to: from)
             }
             registryStreams[.init(to: from, id: request.id)] = .init(next: request.chunks.lowerBound, request: request)
             counts.mostAtRegistry = max(counts.mostAtRegistry, registryStreams.count)

@@ -168,7 +168,7 @@ package struct DistributionSimulation {
             let node = nodes[number]
             if let current = node.uploads[upload], current.progress == progress, current.onTheWay == 0 {
                 // The busy answer tells the asker that this node is alive and still fetching the chunk.
-                finish(upload, at: node, .busy(retryAfter: .milliseconds(20), holders: []))
+                finish(upload, at: node, .busy(retryAfter: .milliseconds(20), suppliers: []))
             }
         case .settled(let number): seek(nodes[number], turn: 0)
         case .search(let number, let object): continueSearch(object, at: nodes[number])
@@ -231,7 +231,7 @@ package struct DistributionSimulation {
             guard isTaken else {
                 noteAnswered(request.id, to: from, at: node)
                 // `PeerExchangeServer` also answers like this.
-                let busy = DistributionMessage.End.busy(retryAfter: .seconds(1), holders: [])
+                let busy = DistributionMessage.End.busy(retryAfter: .seconds(1), suppliers: [])
                 return send(.end(id: request.id, busy), from: node.number, to: from)
             }
             node.lie == nil ? serve(request, to: from, at: node) : lie(request, to: from, at: node)

@@ -31,7 +31,7 @@ package struct Tunable: Sendable {
         Tunable("peerRangeBytes") { f, _ in f.peerRangeBytes = 1 },
         Tunable("minRangeBytes") { f, _ in f.minRangeBytes = 1 },
         Tunable("adapts") { f, _ in f.adapts = false },
-        Tunable("holderRanges") { f, _ in f.holderRanges = 1000 },
+        Tunable("supplierRanges") { f, _ in f.supplierRanges = 1000 },
         Tunable("maxRanges") { f, _ in f.maxRanges = 1000 },
         Tunable("joinBytes") { f, _ in f.joinBytes = .max },
         Tunable("demandRanges") { f, _ in f.demandRanges = 1000 },

@@ -8,7 +8,7 @@ import Gossip
 /// take no time, but announcements and news of deaths lag by up to one step.
 package struct FleetSimulation {
     private struct Layer: Hashable {
-        /// The id of its metadata, by which its holders are found, and that of its pieces.
+        /// The id of its metadata, by which its suppliers are found, and that of its pieces.
         let id: WireID
         let piecesID: WireID
         let pieces: Int
@@ -131,7 +131,7 @@ package struct FleetSimulation {
         let chosen: [Node] = names.shuffled(using: &random).prefix(count).compactMap { nodes[$0] }
         pulls += chosen.count
         for layer in image {
-            let downloading: [Node] = chosen.filter { !$0.layers.contains(layer) && !findsHolder(of: layer, $0) }
+            let downloading: [Node] = chosen.filter { !$0.layers.contains(layer) && !findsSupplier(of: layer, $0) }
             for node in downloading { node.note(layer.piecesID, .registered, now: now) }
             // As in `PartTable.join`, each asks again after a pause.
             for _ in 0..<2 {
@@ -153,7 +153,7 @@ package struct FleetSimulation {
         now += TrackerSchedule.settling - TrackerSchedule.secondExchange
     }
 
-    private mutating func findsHolder(of layer: Layer, _ node: Node) -> Bool {
+    private mutating func findsSupplier(of layer: Layer, _ node: Node) -> Bool {
         seek(layer.id, node)
         defer { node.index.forgetHeard(layer.id) }
         var search = PeerSearch(.document, .last, in: layer.id)

@@ -89,12 +89,12 @@ actor SharedLayers {
         var requests: [Request] = []
         for (chain, (diffID, stored)) in zip(ChainID.all(of: diffIDs), zip(diffIDs, image.layers)) {
             let names: [Digest?] = [diffID, Digest(stored)]
-            let holders: [ImageSummary] = known.images.filter { other in
+            let owners: [ImageSummary] = known.images.filter { other in
                 other.blobs.contains { !$0.fullyCached && names.contains($0.digest) }
             }
             // An image whose tag has moved may have no reference.
-            let repositories: [String] = holders.flatMap(\.references).compactMap { try? Reference($0).name }
-            guard let source = holders.first?.manifestDigest, !repositories.contains(own.name) else { continue }
+            let repositories: [String] = owners.flatMap(\.references).compactMap { try? Reference($0).name }
+            guard let source = owners.first?.manifestDigest, !repositories.contains(own.name) else { continue }
             requests.append(
                 Request(chain: "\(chain)", source: "\(source)", manifest: image.manifest, repositories: [own.name]))
         }

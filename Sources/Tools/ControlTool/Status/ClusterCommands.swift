@@ -98,10 +98,11 @@ enum ExplainText {
         if let file = blob.file { pairs.append(("file", String(reflecting: file))) }
         var parts = [Table.pairs(pairs)]
         if !blob.holders.isEmpty {
-            let rows = blob.holders.map { holder in
+            let rows = blob.holders.map { supplier in
                 [
-                    holder.node, holder.zone.isEmpty ? "-" : holder.zone, holder.state, Table.ratio(holder.likelihood),
-                    holder.skipped ?? "",
+                    supplier.node, supplier.zone.isEmpty ? "-" : supplier.zone, supplier.state,
+                    Table.ratio(supplier.likelihood),
+                    supplier.skipped ?? "",
                 ]
             }
             parts.append(

@@ -88,20 +88,20 @@ enum ClusterText {
     static func images(_ reply: ClusterReply, listsNodes: Bool) -> String {
         let hasRetention: Bool = reply.images.contains { $0.retention != nil }
         let rows: [[String]] = reply.images.map { image in
-            let holders: [String] = image.nodes.map {
+            let suppliers: [String] = image.nodes.map {
                 "\($0.node) \(Table.percent($0.residentBytes, of: image.rawBytes))"
             }
             let cells: [String] = [
                 name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.rawBytes),
                 "\(image.completeCount)", "\(image.nodeCount - image.completeCount)",
             ]
-            return cells + (hasRetention ? [copies(image.retention)] : []) + [list(holders, of: image.nodeCount)]
+            return cells + (hasRetention ? [copies(image.retention)] : []) + [list(suppliers, of: image.nodeCount)]
         }
         var header: [String] = ["IMAGE", "DIGEST", "SIZE", "COMPLETE", "PARTIAL", "NODES"]
         if hasRetention { header.insert("RETAINED", at: header.count - 1) }
         var parts: [String] = [Table.render(header: header, rows: rows, right: [2, 3, 4])]
         if rows.isEmpty, !reply.preheat.isEmpty { parts = [] }
-        if listsNodes, !reply.images.isEmpty { parts.append(holders(reply.images)) }
+        if listsNodes, !reply.images.isEmpty { parts.append(suppliers(reply.images)) }
         if let table = budgets(reply.nodes) { parts.append(table) }
         if !reply.preheat.isEmpty { parts.append(preheat(reply.preheat)) }
         if reply.preheat.contains(where: { $0.failedCount > 0 }) {
@@ -133,12 +133,13 @@ enum ClusterText {
             ? nil : Table.render(header: ["HOLDER", "ZONE", "USED", "BUDGET"], rows: rows, right: [2, 3])
     }
 
-    private static func holders(_ images: [ClusterImage]) -> String {
+    private static func suppliers(_ images: [ClusterImage]) -> String {
         let rows: [[String]] = images.flatMap { image in
-            image.nodes.map { holder -> [String] in
+            image.nodes.map { supplier -> [String] in
                 [
-                    holder.node, name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(holder.residentBytes),
-                    Table.percent(holder.residentBytes, of: image.rawBytes),
+                    supplier.node, name(of: image), image.manifestDigest?.short ?? "-",
+                    Table.bytes(supplier.residentBytes),
+                    Table.percent(supplier.residentBytes, of: image.rawBytes),
                 ]
             }
         }

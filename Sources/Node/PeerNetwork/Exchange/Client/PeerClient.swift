@@ -10,8 +10,8 @@ package enum ChunkFetchResult: Sendable, Equatable {
     case delivered(bytes: UInt64, residency: PeerResidency?)
     /// The peer does not have the chunk. `residency` says which chunks it has.
     case absent(residency: PeerResidency?)
-    /// The peer is busy. The chunk can be requested later, or from one of `holders`.
-    case busy(retryAfter: Duration, holders: [NodeName])
+    /// The peer is busy. The chunk can be requested later, or from one of `suppliers`.
+    case busy(retryAfter: Duration, suppliers: [NodeName])
     /// The peer refuses the chunk. `reason` is one of `PeerDenial`, or else `unknown`.
     case refused(reason: String)
 }
@@ -157,7 +157,7 @@ package final class PeerClient: Sendable {
             count(bytes, of: call.kind, from: peer.name)
             return .delivered(bytes: bytes, residency: Self.residency(head))
         case 404: return .absent(residency: Self.residency(head))
-        case 503: return .busy(retryAfter: Self.retryAfter(head), holders: Self.holders(head))
+        case 503: return .busy(retryAfter: Self.retryAfter(head), suppliers: Self.suppliers(head))
         case 403: return .refused(reason: Self.denial(head))
         default: throw Self.unexpected(peer, call, head)
         }
@@ -314,9 +314,9 @@ package final class PeerClient: Sendable {
         .seconds(min(60, head.first("Retry-After").flatMap { decimal($0) } ?? 1))
     }
 
-    private static func holders(_ head: ResponseHead) -> [NodeName] {
-        guard let text = head.first(PeerProtocol.holdersField) else { return [] }
-        return text.split(separator: ",").prefix(PeerProtocol.maxHolders).compactMap { NodeName($0) }
+    private static func suppliers(_ head: ResponseHead) -> [NodeName] {
+        guard let text = head.first(PeerProtocol.suppliersField) else { return [] }
+        return text.split(separator: ",").prefix(PeerProtocol.maxSuppliers).compactMap { NodeName($0) }
     }
 
     private static func denial(_ head: ResponseHead) -> String {

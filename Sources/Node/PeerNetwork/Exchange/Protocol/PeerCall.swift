@@ -18,7 +18,7 @@ package enum PeerRank: String, Sendable, CaseIterable, Comparable {
 
 /// A request for consecutive chunks of a blob. Value type.
 package struct ChunkRequest: Sendable, Equatable {
-    /// The name of the first chunk between asker and holder. An asker that can make this name may have the blob.
+    /// The name of the first chunk between asker and supplier. An asker that can make this name may have the blob.
     package var chunk: WireID
     package var blob: WireID
     /// The first chunk's number in the blob.
@@ -58,7 +58,7 @@ package struct ChunkRequest: Sendable, Equatable {
 /// A request for a whole file: a part that a mount needs before its first chunk (bootstrap, chunk index or seek table
 /// of an image), or a blob of an OCI image. Value type.
 package struct PartRequest: Sendable, Equatable {
-    /// The name of the part between asker and holder, made like the name of a chunk.
+    /// The name of the part between asker and supplier, made like the name of a chunk.
     package var part: WireID
     /// Its number among the image's parts, or among the OCI image's blobs. Nodes of an earlier release send none:
     /// they name parts of public images by their digests alone.
@@ -159,7 +159,7 @@ package enum PeerProtocol {
     /// Size of the answer to a probe. It is more than a jumbo frame.
     package static let probeBytes: Int = 12 << 10
     /// Limit of names in `Chunkd-Holders`.
-    package static let maxHolders = 8
+    package static let maxSuppliers = 8
 
     package static let rankField = "Chunkd-Rank"
     package static let waitField = "Chunkd-Wait"
@@ -172,7 +172,7 @@ package enum PeerProtocol {
     /// The value of `encodingField` for a body of `ChunkRecord`s.
     package static let recordsEncoding = "records"
     package static let residencyField = "Chunkd-Residency"
-    package static let holdersField = "Chunkd-Holders"
+    package static let suppliersField = "Chunkd-Holders"
     package static let reasonField = "Chunkd-Reason"
     package static let chunksField = "Chunkd-Chunks"
 }

@@ -172,9 +172,9 @@ package final class PeerExchangeServer: PeerRequestHandler {
         case .absent(let residency):
             tell(asked, .absent)
             return PeerResponse(404, headers: Self.field(residency, chunk))
-        case .busy(let retryAfter, let holders):
+        case .busy(let retryAfter, let suppliers):
             tell(asked, .busy, "holders")
-            return Self.busy(retryAfter, holders, reason: "busy")
+            return Self.busy(retryAfter, suppliers, reason: "busy")
         case .refused(let denial):
             tell(asked, .denied, denial.rawValue)
             return Self.refusal(403, denial.rawValue)
@@ -257,16 +257,16 @@ package final class PeerExchangeServer: PeerRequestHandler {
         PeerResponse(status, headers: [(PeerProtocol.reasonField, reason)])
     }
 
-    private static func busy(_ retryAfter: Duration, _ holders: [NodeName], reason: String) -> PeerResponse {
+    private static func busy(_ retryAfter: Duration, _ suppliers: [NodeName], reason: String) -> PeerResponse {
         // Whole seconds, as RFC 9110 section 10.2.3 requires, and rounded to the nearest. If they were rounded up, a
         // delay of 50 ms would cost a reader one second.
         let seconds = (retryAfter.wholeMilliseconds + 500) / 1000
         var headers: [(name: String, value: String)] = [
             ("Retry-After", String(seconds)), (PeerProtocol.reasonField, reason),
         ]
-        if !holders.isEmpty {
-            let names = holders.prefix(PeerProtocol.maxHolders).map(\.text).joined(separator: ",")
-            headers.append((PeerProtocol.holdersField, names))
+        if !suppliers.isEmpty {
+            let names = suppliers.prefix(PeerProtocol.maxSuppliers).map(\.text).joined(separator: ",")
+            headers.append((PeerProtocol.suppliersField, names))
         }
         return PeerResponse(503, headers: headers)
     }

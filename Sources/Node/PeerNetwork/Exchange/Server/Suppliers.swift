@@ -38,8 +38,8 @@ package enum ChunkAnswer: Sendable {
     case found([ChunkBytes], residency: PeerResidency?, ended: @Sendable (_ isSent: Bool) -> Void = { _ in })
     /// The chunk is not here, or the id does not belong to this blob and number. An asker cannot tell these apart.
     case absent(PeerResidency?)
-    /// This node is busy. `holders` are peers that got the chunk from here lately.
-    case busy(retryAfter: Duration, holders: [NodeName])
+    /// This node is busy. `suppliers` are peers that got the chunk from here lately.
+    case busy(retryAfter: Duration, suppliers: [NodeName])
     case refused(PeerDenial)
 }
 
