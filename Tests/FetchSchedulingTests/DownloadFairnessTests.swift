@@ -33,6 +33,15 @@ struct DownloadFairnessTests {
         #expect(queue.running.last?.repository == "r/small")
     }
 
+    @Test func aPullBehindOtherPullsOfItsRepositoryIsCrowdedOut() throws {
+        var queue = DownloadQueue()
+        for number in 0..<10 { queue.add(try Self.download(number, of: "shared")) }
+        let layers = try (0..<10).map(Self.digest)
+        #expect(queue.isCrowdedOut(layers[9], among: [layers[9]]))
+        #expect(!queue.isCrowdedOut(layers[8], among: [layers[7], layers[8]]), "it waits for its own download")
+        #expect(!queue.isCrowdedOut(layers[0], among: [layers[0]]))
+    }
+
     @Test(arguments: DownloadPriority.allCases) func aStalledRegistryLeavesTheLastSlot(priority: DownloadPriority)
         throws
     {

@@ -105,8 +105,9 @@ def test_small_image_beside_slow_downloads(scene, node):
         mount.result(TIMEOUT)
 
 
-def test_pull_beside_a_full_pool(scene, node):
-    slow = [scene.image(f"crowd{number}", scene.layer(MEBIBYTE)) for number in range(15)]
+@pytest.mark.parametrize("repositories", [[f"crowd{number}" for number in range(15)], ["late"] * 8], ids=["of others", "of its own"])
+def test_pull_beside_a_full_pool(scene, node, repositories):
+    slow = [scene.image(repository, scene.layer(MEBIBYTE)) for repository in repositories]
     small = scene.image("late", scene.layer())
     with scene.registry.trickling(*(image.layers[0] for image in slow)) as await_downloads:
         mounts = [begin_mount(node, image) for image in slow]

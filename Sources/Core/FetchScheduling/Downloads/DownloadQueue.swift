@@ -114,6 +114,11 @@ package struct DownloadQueue: Sendable {
     /// The layer's download, once it has a slot.
     package func writer(of layer: Digest) -> Download? { running.first { $0.layer == layer } }
 
+    /// Whether the layer waits for a slot, and no layer of its pull has one.
+    package func isCrowdedOut(_ layer: Digest, among siblings: [Digest]) -> Bool {
+        waiting.contains { $0.layer == layer } && !running.contains { siblings.contains($0.layer) }
+    }
+
     package func priority(of layer: Digest, atLeast own: DownloadPriority) -> DownloadPriority {
         max(own, waiters[layer]?.max() ?? own)
     }

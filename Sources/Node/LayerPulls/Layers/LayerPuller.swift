@@ -52,7 +52,7 @@ package struct LayerPuller: Sendable {
     private static let timeout: Duration = .seconds(15)
     /// How long a pull for containers waits for a repository that sends nothing, or for another pull that does not help.
     private static let silenceLimit: Duration = .seconds(15)
-    /// How long it waits for a download slot while other repositories have all of them.
+    /// How long it waits for a download slot while it has none.
     private static let crowdedLimit: Duration = .seconds(5)
 
     /// Limit of bytes that a compressed layer may give while peers have a part in it. Their pieces are checked only at
@@ -137,7 +137,7 @@ package struct LayerPuller: Sendable {
         let width: Int = priority == .preheat ? Self.preheatedLayersAtOnce : Self.layersAtOnce
         try await engine.pulling(layers.map(\.diffID), at: priority) {
             _ = try await layers.concurrentMap(width: width) {
-                try await pull($0, of: origins, routes, progress)
+                try await pull($0, among: layers.map(\.diffID), of: origins, routes, progress)
                 try await continueAsProof($0, from: origins[0], routes)
                 routes.onArrived($0)
             }
@@ -146,8 +146,9 @@ package struct LayerPuller: Sendable {
 
     /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
     /// so that a command that is repeated finds more of it here.
+    /// - Parameter siblings: all layers of the pull.
     private func pull(
-        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: DownloadContext,
+        _ layer: OCIImage.Layer, among siblings: [Digest], of origins: [PieceSource], _ routes: DownloadContext,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]
@@ -161,11 +162,13 @@ package struct LayerPuller: Sendable {
             }
         }
         let silence: SilenceWatch? = source.fetcher.silence
-        if isNew { return try await wait(for: flight, of: layer, isOwn: true, silence) }
-        do { try await wait(for: flight, of: layer, isOwn: false, silence) } catch  where !(error is Blocked) {
+        if isNew { return try await wait(for: flight, of: layer, among: siblings, isOwn: true, silence) }
+        do { try await wait(for: flight, of: layer, among: siblings, isOwn: false, silence) } catch
+            where !(error is Blocked)
+        {
             // Another image's repository did not give it. This image's may.
             try Task.checkCancellation()
-            return try await pull(layer, of: origins, routes, progress)
+            return try await pull(layer, among: siblings, of: origins, routes, progress)
         }
         progress(layer.descriptor.size)
     }
@@ -173,33 +176,25 @@ package struct LayerPuller: Sendable {
     /// containerd would have a download of its own by now, unless another pull is getting the very same blob. So a pull
     /// for containers does not wait long for a slot, for another blob that claims this diff ID, or for a silent repository.
     private func wait(
-        for flight: SingleFlight<Digest, Void>.Flight, of layer: OCIImage.Layer, isOwn: Bool,
+        for flight: SingleFlight<Digest, Void>.Flight, of layer: OCIImage.Layer, among siblings: [Digest], isOwn: Bool,
         _ silence: SilenceWatch?
     ) async throws {
         guard let silence, silence.endsRequests else { return try await flight.wait() }
-        let firstWait: Duration = min(Self.crowdedLimit, silence.limit)
-        if try await flight.wait(atMost: firstWait) != nil { return }
-        var limit: Duration = isCrowdedOut(layer) ? .zero : silence.limit - firstWait
-        // Behind its own repository's downloads, it waits longer.
-        var waitsLeft: Int = 2
-        while try await flight.wait(atMost: limit) == nil {
-            limit = silence.limit
-            if let other = engine.queue.writer(of: layer.diffID) {
-                if isOwn || other.blob == layer.descriptor.digest && !silence.isSilent(other.repository) { continue }
+        let interval: Duration = min(Self.crowdedLimit, silence.limit)
+        var waited: Duration = .zero
+        while try await flight.wait(atMost: interval) == nil {
+            waited += interval
+            let queue: DownloadQueue = engine.queue
+            if let other = queue.writer(of: layer.diffID) {
+                let isHelping: Bool = other.blob == layer.descriptor.digest && !silence.isSilent(other.repository)
+                if isOwn || isHelping || waited < silence.limit { continue }
             } else {
-                waitsLeft -= 1
-                if waitsLeft > 0, !isCrowdedOut(layer) { continue }
+                // Behind its own downloads, it waits longer.
+                if waited < 2 * silence.limit, !queue.isCrowdedOut(layer.diffID, among: siblings) { continue }
                 if isOwn { flight.cancel() }
             }
             throw Blocked(description: "layer \(layer.diffID) is waiting for other downloads")
         }
-    }
-
-    /// Whether the layer waits for a slot, and its repository has none.
-    private func isCrowdedOut(_ layer: OCIImage.Layer) -> Bool {
-        let queue: DownloadQueue = engine.queue
-        guard let waiter = queue.waiting.first(where: { $0.layer == layer.diffID }) else { return false }
-        return !queue.running.contains { $0.repository == waiter.repository }
     }
 
     /// Follows the layer's plan. `origins` is not empty.
