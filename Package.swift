@@ -369,15 +369,29 @@ let package = Package(
                 "ChartPrograms", "ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "Telemetry", "TestSupport", http1, logging, nioPosix, nioSSL,
             ]),
+        support(
+            "PullTestSupport",
+            [
+                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "Downloads", "Fetching", "Gossip",
+                "HTTPTransfer", "ImageState", "Images", "Integrity", "LayerPulls", "LinuxSystem", "Mirror", "OCISpec",
+                "PeerNetwork", "PeerTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
+                nioCore, nioPosix,
+            ]),
+        support(
+            "AgentTestSupport",
+            [
+                "Agent", "ChunkCore", "Cluster", "Fetching", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
+                "PeerNetwork", "PeerTestSupport", "PullTestSupport", "RegistryClient", "Settings", "TestSupport",
+                "Zstandard", logging,
+            ]),
         support("NodeTestSupport", ["NodePlan", "TOMLReading"]),
         tests(
             "AgentTests",
             [
-                "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
+                "Agent", "AgentTelemetry", "AgentTestSupport", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster",
                 "ControlAPI", "Downloads", "Eviction", "FetchScheduling", "Fetching", "Gossip", "HTTPServing",
-                "HTTPTransfer", "ImageFormat", "ImageState", "Images", "Indexer", "Integrity", "LayerPulls",
-                "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Prefetching",
-                "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging, nioCore, nioPosix,
+                "HTTPTransfer", "Images", "Indexer", "Integrity", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork",
+                "PeerTestSupport", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
         tests("CatalogueTests", ["Catalogue", "ChunkCore", "LinuxSystem", grdb]),
         tests(
@@ -396,13 +410,15 @@ let package = Package(
         tests(
             "ClusterTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "FetchScheduling", "Fetching", "Gossip",
-                "ImageFormat", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
-                "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+                "Agent", "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "Gossip", "ImageFormat", "Images", "Integrity", "LayerPulls",
+                "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork", "PeerTestSupport", "PullTestSupport",
+                "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
         tests("ContainerdTests", ["Containerd"]),
-        tests("ControlAPITests", ["ChunkCore", "ControlAPI", logging, nioCore, nioPosix]),
+        tests(
+            "ControlAPITests", ["AgentTelemetry", "ChunkCore", "ControlAPI", "Telemetry", logging, nioCore, nioPosix]),
         tests(
             "ControlToolTests",
             [
@@ -413,8 +429,10 @@ let package = Package(
         tests(
             "DownloadsTests",
             [
-                "ChunkCore", "Concurrency", "Downloads", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
-                "TestSupport",
+                "Agent", "AgentTelemetry", "AgentTestSupport", "Catalogue", "ChunkCore", "Cluster", "Concurrency",
+                "ControlAPI", "Downloads", "FetchScheduling", "Gossip", "HTTPTransfer", "ImageFormat", "ImageState",
+                "Images", "Integrity", "LayerPulls", "LinuxSystem", "OCISpec", "PeerNetwork", "PeerTestSupport",
+                "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard",
             ]),
         tests(
             "EndToEndTests",
@@ -428,8 +446,9 @@ let package = Package(
         tests(
             "FetchingTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "FetchScheduling", "Fetching", "HTTPTransfer", "Integrity",
-                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling", "Fetching",
+                "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PullTestSupport", "RegistryClient", "Telemetry",
+                "TestSupport", "Zstandard", logging,
             ]),
         .testTarget(
             name: "FuzzTests",
@@ -459,15 +478,18 @@ let package = Package(
         tests(
             "ImageStateTests",
             [
-                "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageFormat", "ImageState", "Integrity",
-                "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport", logging,
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "Fetching", "Gossip", "ImageFormat", "ImageState", "Images", "Integrity", "LayerPulls", "LazyIndex",
+                "LinuxSystem", "OCISpec", "PeerNetwork", "PeerTestSupport", "Prefetching", "PullTestSupport",
+                "RegistryClient", "Telemetry", "TestSupport", logging,
             ]),
         tests(
             "ImagesTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "Fetching", "ImageState",
-                "Images", "Integrity", "LinuxSystem", "OCISpec", "Prefetching", "RegistryClient", "Settings",
-                "TestSupport", logging,
+                "Agent", "AgentTelemetry", "AgentTestSupport", "Catalogue", "ChunkCore", "Cluster", "Concurrency",
+                "ControlAPI", "Eviction", "FetchScheduling", "Fetching", "Gossip", "HTTPTransfer", "ImageState",
+                "Images", "Integrity", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork", "PeerTestSupport",
+                "Prefetching", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
         tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
         tests("InstallerTests", ["Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
@@ -482,19 +504,25 @@ let package = Package(
             ]),
         tests(
             "LayerPullsTests",
-            ["Concurrency", "ControlAPI", "LayerPulls", "LinuxSystem", "RegistryClient", "TestSupport"]),
+            [
+                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FetchScheduling",
+                "Fetching", "Gossip", "ImageState", "Images", "Integrity", "LayerPulls", "LinuxSystem", "OCISpec",
+                "PeerNetwork", "PeerTestSupport", "PullTestSupport", "RegistryClient", "Telemetry", "TestSupport",
+            ]),
         tests(
             "LazyIndexTests",
             [
-                "ChunkCore", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient",
-                "TestSupport", "Zstandard",
+                "Agent", "AgentTelemetry", "ChunkCore", "Concurrency", "Integrity", "LazyIndex", "LinuxSystem",
+                "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "RegistryClient", "Telemetry", "TestSupport",
+                "Zstandard",
             ]),
         tests("LinuxSystemTests", ["LinuxSystem", "TestSupport"]),
         tests(
             "MirrorTests",
             [
-                "ChunkCore", "Concurrency", "Downloads", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem",
-                "Mirror", "OCISpec", "TestSupport", nioCore, nioPosix,
+                "Agent", "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "Gossip",
+                "HTTPServing", "HTTPTransfer", "Images", "Integrity", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork",
+                "PeerTestSupport", "PullTestSupport", "RegistryClient", "Telemetry", "TestSupport", nioCore, nioPosix,
             ]),
         tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
         tests("OCISpecTests", ["ChunkCore", "OCISpec", "TestSupport"]),
@@ -510,6 +538,14 @@ let package = Package(
             [
                 "ChunkCore", "Concurrency", "Gossip", "HTTPTransfer", "Integrity", "LinuxSystem", "PKI", "PeerNetwork",
                 "PeerTestSupport", "TestSupport", "Zstandard", nioCore, nioPosix,
+            ]),
+        tests(
+            "PrefetchingTests",
+            [
+                "Agent", "AgentTelemetry", "AgentTestSupport", "ChunkCore", "Cluster", "ControlAPI", "Gossip",
+                "ImageState", "Images", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
+                "PeerTestSupport", "Prefetching", "PullTestSupport", "RegistryClient", "Settings", "Telemetry",
+                "TestSupport",
             ]),
         tests("ReadInterceptionTests", ["ChunkCore", "LinuxSystem", "ReadInterception"]),
         tests(

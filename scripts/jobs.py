@@ -16,7 +16,9 @@ EXCLUSIVE = (
     "|TreeTests/aTreeOfVeryMany)"
 )
 # These run a cluster in one process, and count on its peers. A peer that gets no CPU for 3 s is rightly given up.
-LIVE_PEERS = "^AgentTests[.](FilePullTests/coldNodes|(PullTests|MirrorPeerTests)/together|LateAnnouncementTests/(filesThat|aNodeThat))"
+LIVE_PEERS = "[.](FilePullTests/coldNodes|(PullTests|MirrorPeerTests)/together|LateAnnouncementTests/(filesThat|aNodeThat))"
+# Many tests of these modules run whole nodes in one process, and mostly wait.
+AGENT = "^(Access|Agent|Cluster|Downloads|Images|ImageState|LayerPulls|LazyIndex|Mirror|Prefetching)Tests[.]"
 # These repeat one procedure for each hosted registry, or for each form of a layer.
 VARIANTS = "^EndToEndTests[.]EndToEnd/(HostedRegistries|LayerCosts)/"
 # These run in the long tier. Each comment names what checks the same behavior in `make test`.
@@ -111,11 +113,11 @@ CHECK = [
 
 TEST = [
     Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
-    *swift("unit-agent", 500, "^AgentTests[.]", skip=LIVE_PEERS, waits=True),
+    *swift("unit-agent", 500, AGENT, skip=LIVE_PEERS, waits=True),
     *swift("unit-exclusive", 20, LIVE_PEERS, alone=True),
     # Split by module, because Swift Testing is slow to match the thousand names of a shard.
-    *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|^AgentTests[.]"),
-    *swift("unit-2", 380, "^[^A-H]", skip=SYSTEM),
+    *swift("unit-1", 380, "^[A-H]", skip=f"{SYSTEM}|{AGENT}"),
+    *swift("unit-2", 380, "^[^A-H]", skip=f"{SYSTEM}|{AGENT}"),
     *swift("end-to-end", 260, "^EndToEndTests[.]", skip=f"{VARIANTS}|{SLOW}", shards=4, needs=FANOTIFY),
     *swift("kernel", 170, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY, waits=True),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),

@@ -10,6 +10,8 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
+@testable import PullTestSupport
 
 /// The agent in this process: a real registry on one side, a gate in memory on the other.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct AgentTests {

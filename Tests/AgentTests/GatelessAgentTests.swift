@@ -8,6 +8,7 @@ import Testing
 
 @testable import Agent
 @testable import Downloads
+@testable import AgentTestSupport
 
 @Suite(.timeLimit(.minutes(2))) struct GatelessAgentTests {
     @Test func aMirrorOnlyAgentIsHealthyAndAnswersEveryView() async throws {

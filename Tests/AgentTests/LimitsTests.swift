@@ -5,6 +5,8 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
+@testable import PullTestSupport
 
 /// Bandwidth limits of an agent in this process, over its control API.
 @Suite(.serialized, .timeLimit(.minutes(3))) struct LimitsTests {

@@ -8,6 +8,7 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
 
 @Suite(.timeLimit(.minutes(1))) struct MetricsEndpointTests {
     @Test func itsPortIsHandedToTheGateOncePerConnection() async throws {

@@ -12,6 +12,8 @@ import Testing
 @testable import Agent
 @testable import AgentTelemetry
 @testable import Cluster
+@testable import AgentTestSupport
+@testable import PullTestSupport
 
 /// A port that another process has stops nothing but what is served there.
 @Suite(.timeLimit(.minutes(2))) struct PortTests {

@@ -13,6 +13,7 @@ import Testing
 @testable import Downloads
 @testable import Eviction
 @testable import Images
+@testable import AgentTestSupport
 
 @Suite("Preheating", .timeLimit(.minutes(2)))
 struct PreheatTests {

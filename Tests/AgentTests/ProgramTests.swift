@@ -5,6 +5,8 @@ import LinuxSystem
 import TestSupport
 import Testing
 
+@testable import AgentTestSupport
+
 /// The program itself: exit statuses, and what it may do.
 @Suite(.serialized, .timeLimit(.minutes(1))) struct ProgramTests {
     private func chunkd(_ arguments: String...) throws -> Command.Output {

@@ -13,6 +13,8 @@ import Testing
 @testable import Images
 @testable import Mirror
 @testable import RegistryClient
+@testable import PullTestSupport
+@testable import AgentTestSupport
 
 @Suite("The agent with the credentials of pulls", .serialized, .timeLimit(.minutes(2))) struct PullCredentialAgentTests
 {
@@ -46,7 +48,7 @@ import Testing
     }
 
     /// The status with which the mirror answers a request for the manifest.
-    private func pull(_ image: OCIImage, _ agent: AgentRuntime, _ authorization: String? = nil) async -> Int? {
+    private func pull(_ image: PushedImage, _ agent: AgentRuntime, _ authorization: String? = nil) async -> Int? {
         let target: String =
             "/v2/\(image.repository.repository)/manifests/\(image.manifest)?ns=\(image.repository.registry)"
         let call: ServerRequest = ServerRequest(
@@ -59,7 +61,7 @@ import Testing
         arguments: [false, true])
     func privateImage(usesNodeCredentials: Bool) async throws {
         let registry: RegistryFixture = try RegistryFixture.start(auth: .password)
-        let image: OCIImage = try await OCIImage.push(
+        let image: PushedImage = try await PushedImage.push(
             to: registry, "a", layers: [1000], credential: credential)
         try await run({ $0.mirror.usesNodeCredentials = usesNodeCredentials }) { (agent: AgentRuntime) async throws in
             #expect(await pull(image, agent) == 401)
@@ -83,7 +85,7 @@ import Testing
     }
 
     @Test("a public image stays public when a pull has credentials") func publicImage() async throws {
-        let image: OCIImage = try await OCIImage.push(to: fixture.registry, "a", layers: [1000])
+        let image: PushedImage = try await PushedImage.push(to: fixture.registry, "a", layers: [1000])
         try await run { (agent: AgentRuntime) async throws in
             #expect(await pull(image, agent, MirrorRig.good) == 200)
             #expect(await agent.registry.isAnonymous(image.pulled))
@@ -91,7 +93,7 @@ import Testing
     }
 
     @Test("behind a proxy with credentials only named registries are mirrored") func proxy() async throws {
-        let image: OCIImage = try await OCIImage.push(to: fixture.registry, "a", layers: [1000])
+        let image: PushedImage = try await PushedImage.push(to: fixture.registry, "a", layers: [1000])
         for (registries, status) in [(["*"], 404), (["*", fixture.host], 200)] {
             // Loopback registries are always reached directly, so nothing connects to the proxy.
             try await run({ ($0.proxy.https, $0.mirror.registries) = ("http://u:p@\(fixture.host)", registries) }) {

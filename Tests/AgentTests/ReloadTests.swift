@@ -7,6 +7,7 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
 
 /// Settings that change without a restart, in an agent in this process.
 @Suite("A new configuration", .timeLimit(.minutes(2)))

@@ -7,6 +7,8 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
+@testable import PullTestSupport
 
 @Suite(.timeLimit(.minutes(2))) struct SpansTests {
     @Test("a miss is a trace: who was asked, how long chunkgate took, and what the reader was told")

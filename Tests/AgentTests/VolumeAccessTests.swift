@@ -9,6 +9,7 @@ import TestSupport
 import Testing
 
 @testable import Agent
+@testable import AgentTestSupport
 
 @Suite(.timeLimit(.minutes(2))) struct VolumeAccessTests {
     private let fixture: AgentFixture
