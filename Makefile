@@ -141,7 +141,8 @@ bench-fleet: release ## measure a month of a cluster in miniature beside overlay
 	@Benchmarks/publish
 
 bench-cloud: release ## measure the first two nodes of a rollout beside the fastest containerd, with PyTorch and a cloud disk (root)
-	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop) mirror-torch retained-torch
+	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop) \
+		mirror-torch mirror-torch-discarded retained-torch
 	@Benchmarks/publish
 
 bench-cluster: release ## measure eight new nodes, and a start from a peer on slow links (root)

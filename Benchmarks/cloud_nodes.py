@@ -21,6 +21,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt", "io.containerd.nri.v1.nri"]
 grpc.address = "{directory}/containerd.sock"
 [plugins."io.containerd.cri.v1.images"]
 snapshotter = "{snapshotter}"
+discard_unpacked_layers = {discards_layers}
 pinned_images.sandbox = "{pause}"
 registry.config_path = "{directory}/hosts"
 [plugins."io.containerd.cri.v1.runtime"]
@@ -50,16 +51,20 @@ CHART_SETTINGS = "\n".join(f"{name}: {json.dumps(value)}" for name, value in {
 
 
 @functools.cache
-def pause(bench: Bench) -> Image:
-    """mkfs.erofs refuses the pause image of `cluster/containerd`, whose archive has no end marker."""
-    builder = images.Builder(Path(rig.WORK, "pause"))
+def one_program(bench: Bench, repository: str, program: str) -> Image:
+    builder = images.Builder(Path(rig.WORK, repository))
     (builder.destination / "blobs/sha256").mkdir(parents=True)
     with tarfile.open(builder.destination / "layer", "w") as archive:
-        archive.add("/bin/busybox", "busybox")
+        archive.add(f"/bin/{program}", program)
     builder.add_archive(builder.destination / "layer")
-    builder.write(["/busybox", "sleep", "100000"])
-    bench.push(builder.destination, "pause", "1")
-    return bench.pushed["pause", "1"]
+    builder.write([f"/{program}", "sleep", "100000"])
+    bench.push(builder.destination, repository, "1")
+    return bench.pushed[repository, "1"]
+
+
+def pause(bench: Bench) -> Image:
+    """mkfs.erofs refuses the pause image of `cluster/containerd`, whose archive has no end marker."""
+    return one_program(bench, "pause", "busybox")
 
 
 @functools.cache
@@ -73,13 +78,17 @@ def fastest_path() -> str:
 class CloudRuntime(Runtime):
     """The snapshotter selects the configuration: `overlayfs` the default, `erofs` the fastest, and `chunkd` the chart's."""
 
+    def __init__(self, testbed: Testbed, node: int, snapshotter: str, discards_layers: bool = False) -> None:
+        self.discards_layers = discards_layers
+        super().__init__(testbed, node, snapshotter)
+
     def start_containerd(self) -> None:
         # `start` writes a configuration of its own, and `restart` keeps the one that it finds.
         self.testbed.run(SCRIPTS / "containerd", "start", self.node)
         directory = self.testbed.node_directory(self.node) / "containerd"
         is_fastest, config = self.snapshotter == "erofs", directory / "config.toml"
         config.write_text((FASTEST if is_fastest else DEFAULT).format(
-            directory=directory, snapshotter="erofs" if is_fastest else "overlayfs",
+            directory=directory, snapshotter="erofs" if is_fastest else "overlayfs", discards_layers=json.dumps(self.discards_layers),
             pause=pause(self.testbed.bench).reference(self.testbed.registry.host)))
         if self.snapshotter == "chunkd":
             self.install(directory)

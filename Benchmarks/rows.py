@@ -197,6 +197,7 @@ MIRROR_ONLY = [
     Row("Registry traffic when eight nodes pull a layer that takes two minutes", "mirror-slow-layer", "eight", "copies", COPIES),
     MIRROR_TORCH,
     Row("Registry traffic for that pull", "mirror-torch", "second", "copies", COPIES),
+    Row("The same pull, where containerd discards its layers", "mirror-torch-discarded", "second"),
     Row("Memory of the agent, idle", "mirror-torch", "memory", "idle_bytes", MIB),
     Row("Its peak, on the node that needed more", "mirror-torch", "memory", "peak_bytes", MIB),
     Row("Peak memory of the relay", "mirror-torch", "memory", "relay_bytes", MIB),

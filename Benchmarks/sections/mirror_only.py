@@ -11,7 +11,7 @@ import cloud_disk
 import hosts
 import rig
 from bench import MEBIBYTE, Bench, Image
-from cloud_nodes import CloudRuntime
+from cloud_nodes import CloudRuntime, one_program
 from report import Run, show
 from rig import memory_registry
 from rig.fleet import Fleet, Node
@@ -57,10 +57,10 @@ def slow_layer(bench: Bench) -> None:
         bench.record("eight", run, {"copies": SLOW_NODES})
 
 
-def mirror_node(testbed: Testbed, node: int) -> CloudRuntime:
+def mirror_node(testbed: Testbed, node: int, discards_layers: bool) -> CloudRuntime:
     """Replaces the node's daemons with the processes of the chart's pod, in front of the fastest containerd."""
     testbed.stop_node(node)
-    runtime = CloudRuntime(testbed, node, "erofs")
+    runtime = CloudRuntime(testbed, node, "erofs", discards_layers)
     directory = testbed.node_directory(node)
     config = directory / "config.yaml"
     config.write_text(config.read_text().replace("snapshotter.enabled: true", f"mirror: {json.dumps(SETTINGS)}"))
@@ -78,11 +78,20 @@ def largest_memory(pids: list[int], field: str) -> int:
     return max(int(rig.memory(pid)[field]) << 10 for pid in pids)
 
 
-def pull_from_a_peer(testbed: Testbed, image: Image, case: CloudCase) -> tuple[Run, Run]:
+def pull_earlier_image(runtime: CloudRuntime) -> None:
+    """The mirror finds out from a node's first pull that containerd discards layers."""
+    runtime.pull(one_program(runtime.testbed.bench, "earlier", "bash"))
+    cache = runtime.testbed.node_directory(runtime.node) / "state/agent/mirror/blobs"
+    rig.until(90, "the mirror keeps its own copy", lambda: any(path.stat().st_size > 64 << 10 for path in cache.iterdir()))
+
+
+def pull_from_a_peer(testbed: Testbed, image: Image, case: CloudCase, discards_layers: bool) -> tuple[Run, Run]:
     """The start and the memory."""
-    runtimes = {node: mirror_node(testbed, node) for node in (FIRST, SECOND)}
+    runtimes = {node: mirror_node(testbed, node, discards_layers and node == SECOND) for node in (FIRST, SECOND)}
     for node in runtimes:
         testbed.await_members(node, len(runtimes))
+    if discards_layers:
+        pull_earlier_image(runtimes[SECOND])
     agents = [testbed.pid(node, "agent") for node in runtimes]
     relays = [int((testbed.directory / f"relay-{node}.pid").read_text()) for node in runtimes]
     time.sleep(IDLE_SECONDS)
@@ -100,11 +109,11 @@ def pull_from_a_peer(testbed: Testbed, image: Image, case: CloudCase) -> tuple[R
     return run, memory
 
 
-def from_a_peer(case: CloudCase, bench: Bench) -> None:
+def from_a_peer(case: CloudCase, bench: Bench, discards_layers: bool = False) -> None:
     image = bench.real_image(case.image, is_indexed=False)
     with cloud_disk.new_disk(), Testbed(bench, 2, REGIONAL, zones="a") as testbed:
         try:
-            run, memory = pull_from_a_peer(testbed, image, case)
+            run, memory = pull_from_a_peer(testbed, image, case, discards_layers)
         finally:
             cloud.keep_logs(testbed, f"mirror-{case.image}")
     bench.record("memory", memory)
