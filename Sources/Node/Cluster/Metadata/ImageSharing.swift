@@ -57,7 +57,7 @@ package final class ImageSharing: Sendable {
         }
         guard isNew else { return add(layers, to: image) }
         guard isMounting else { return }
-        view.findSuppliers()
+        view.findHolders()
         let ids: [WireID] = shared.ids
         blobs.publish(ids)
         await trackers.seekAndConfirm(ids)

@@ -79,7 +79,7 @@ package struct PartSet: Sendable {
         switch contents {
         case .listed(let parts, _):
             PeerPart(
-                kind: kind == .imageBlobs ? .blob : .piece, id: id, number: number, count: count, key: key,
+                kind: .piece, id: id, number: number, count: count, key: key,
                 digest: parts[number].digest, size: parts[number].size)
         case .pieces(let layer, let size):
             PeerPart(

@@ -66,7 +66,7 @@ package final class RetentionPeers: RetentionHandler {
         else { return [] }
         // Content records are too coarse and too late for a blob that is still arriving.
         await peers.concurrentMap(width: 4) { [view, client] peer in
-            guard let endpoint = view.endpoint(of: peer), let proof = swarm.name(of: 0, asker: view.own, holder: peer)
+            guard let endpoint = view.endpoint(of: peer), let proof = swarm.name(of: 0, asker: view.own, supplier: peer)
             else { return }
             // A peer that does not answer has nothing to copy.
             let bits: [UInt8]? = try? await withPeerTimeout(Trackers.announceTimeout, peer) {
@@ -83,7 +83,7 @@ package final class RetentionPeers: RetentionHandler {
         let index: ContentIndex = view.snapshot.index
         return chunks.filter { chunk in
             chunk < swarm.count && !swarm.isResident(chunk)
-                && index.holders(ofChunk: chunk, of: swarm.count, in: id, for: view.own, now: view.now).contains {
+                && index.suppliers(ofChunk: chunk, of: swarm.count, in: id, for: view.own, now: view.now).contains {
                     $0.probability == 1
                 }
         }.map { ($0, swarm.layout.index[$0].size) }
