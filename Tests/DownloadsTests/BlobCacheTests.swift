@@ -55,7 +55,7 @@ import Testing
     /// A blob of one piece.
     static func read(_ digest: Digest, _ size: Int, _ cache: BlobCache) async -> [UInt8]? {
         guard let stored = cache.stored(blob(digest, size)), await stored.verify() == true else { return nil }
-        return await stored.piece(0)?.bytes
+        return await stored.piece(0)
     }
 
     @Test func aBlobThatCannotBeOpenedIsNotTakenForDamaged() async throws {
@@ -87,9 +87,11 @@ import Testing
         let rig = try Rig()
         let cache = try rig.open(quota: 1 << 20)
         let stored = try #require(cache.stored(Self.blob(try Self.put(Self.bytes(1), in: cache), 1024)))
-        let file = try #require(await stored.piece(0)).file
+        let file = try #require(await stored.file(withPiece: 0))
         #expect(cache.shrink(by: .max, unusedFor: .zero) == 1024)
-        #expect(await stored.piece(0, in: file)?.bytes == Self.bytes(1))
+        #expect(
+            try await stored.file(withPiece: 0, opened: file)?.bytes(at: 0, count: Self.bytes(1).count) == Self.bytes(1)
+        )
         #expect(await stored.piece(0) == nil)
     }
 
@@ -186,7 +188,7 @@ import Testing
         #expect(await (stored.piece(0) == nil) == isRestarted, "no piece is served before the blob is verified")
         #expect(await stored.verify() == true)
         try File(path: cache.path(digest), flags: O_WRONLY).writeAll([bytes[4 << 20] ^ 1], at: 4 << 20)
-        #expect(await stored.piece(0)?.bytes.count == 4 << 20)
+        #expect(await stored.piece(0)?.count == 4 << 20)
         #expect(await stored.piece(1) == nil)
         #expect(!cache.has(digest) && rig.gone.withLock { $0 } == [digest])
     }

@@ -56,12 +56,25 @@ import Testing
         let peer = try #require(NodeName("peer"))
         _ = table.request(0)
         let first = try #require(table.attempt(0))
-        #expect(table.finish(first, at: buffer, from: peer, PieceTable.Fingerprint([isHonest ? 1 : 2])))
+        #expect(try table.finish(first, at: buffer, from: peer, fingerprint(isHonest ? 1 : 2)))
         table.move(0, from: nil, to: nil)
         _ = table.noteDigestMismatch([:])
         let again = try #require(table.attempt(0))
         #expect(again.route == .origin && again.isDisputed)
-        #expect(table.finish(again, at: buffer, from: nil, PieceTable.Fingerprint([1])))
+        #expect(try table.finish(again, at: buffer, from: nil, fingerprint(1)))
         #expect(table.confirm() == (isHonest ? [:] : [peer: [0]]))
+    }
+
+    private func fingerprint(_ last: UInt8) throws -> PieceFingerprint {
+        let file = try File.memory(name: "piece")
+        try file.writeAll([last], at: 300_000)
+        return try PieceFingerprint(0..<300_001, of: file)
+    }
+
+    @Test func aChecksumOfAFileIsThatOfItsBytes() throws {
+        let (file, bytes) = (try File.memory(name: "piece"), (0..<300_001).map { UInt8(truncatingIfNeeded: $0 / 7) })
+        try file.writeAll(bytes, at: 5)
+        #expect(try PieceChecksum(5..<300_006, of: file) == PieceChecksum(bytes))
+        #expect(throws: SystemError.self) { try PieceChecksum(5..<300_007, of: file) }
     }
 }

@@ -81,7 +81,7 @@ import Testing
             #expect(node.bytes(from: "peer") == UInt64(layer.count) && !node.cache.has(image.digests[1]))
             try Directory.replaceFile("\(node.directory)/../\(image.digests[1].hex)", layer)
             #expect(await Wait.eventually(.seconds(30)) { node.cache.has(image.digests[1]) })
-            #expect(await node.cache.stored(image.descriptor(1))?.piece(3)?.bytes == [4, 5])
+            #expect(await node.cache.stored(image.descriptor(1))?.piece(3) == [4, 5])
             #expect(node.cache.bytes == 0)
         }
     }

@@ -141,7 +141,7 @@ extension MirrorService: LocalBlobs {
     }
 
     private func cachedBytes(_ range: Range<UInt64>, of blob: Descriptor) -> [UInt8]? {
-        dependencies.cache.stored(blob)?.read(range)?.bytes
+        dependencies.cache.stored(blob)?.read(range)
     }
 
     // MARK: - For pulls
@@ -159,7 +159,7 @@ extension MirrorService: LocalBlobs {
         }
         guard await stored.verify() == true else { return nil }
         cache.noteUse(of: blob.digest)
-        return await stored.piece(number)?.bytes
+        return await stored.piece(number)
     }
 }
 

@@ -273,7 +273,7 @@ final class MirrorService: HTTPResponder {
         let opened = Monitor<File?>(nil)
         return { [cache = dependencies.cache] range, _ in
             let number = Int(range.lowerBound / LayerPieces.size)
-            guard let (file, _) = await stored.piece(number, in: opened.withLock { $0 }) else {
+            guard let file = await stored.file(withPiece: number, opened: opened.withLock { $0 }) else {
                 throw MirrorDownloads.Failure.disk
             }
             opened.withLock { $0 = file }

@@ -142,9 +142,10 @@ package struct PieceDownload: Sendable {
         return nil
     }
 
-    private func fingerprint(_ number: Int, at location: PieceTable.Location) async throws -> PieceTable.Fingerprint {
-        let bytes: [UInt8] = try await read(number, at: location)
-        return await source.work.run { PieceTable.Fingerprint(bytes) }
+    private func fingerprint(_ number: Int, at location: PieceTable.Location) async throws -> PieceFingerprint {
+        let start: UInt64 = location.offset ?? 0
+        let range: Range<UInt64> = start..<start + UInt64(table.range(of: number).count)
+        return try await source.work.run { try PieceFingerprint(range, of: location.file) }
     }
 
     // MARK: - Verdicts
@@ -153,7 +154,7 @@ package struct PieceDownload: Sendable {
     /// all of it does, past the caches on the way. False if that has been tried.
     package func noteDigestMismatch() async -> Bool {
         // The fingerprints show later which peer was wrong.
-        var fingerprints: [Int: PieceTable.Fingerprint] = [:]
+        var fingerprints: [Int: PieceFingerprint] = [:]
         for (number, location) in table.locationsFromPeers {
             fingerprints[number] = await tolerating("cannot read a peer's piece") {
                 try await fingerprint(number, at: location)
@@ -225,7 +226,7 @@ package struct PieceDownload: Sendable {
         let memory = PieceTable.Location(file: buffer, offset: nil)
         // The mirror may pass a peer's piece on without keeping it.
         let needsFingerprint: Bool = attempt.isDisputed || sender != nil && source.isForMirror
-        let fingerprint: PieceTable.Fingerprint? = needsFingerprint ? try await fingerprint(number, at: memory) : nil
+        let fingerprint: PieceFingerprint? = needsFingerprint ? try await fingerprint(number, at: memory) : nil
         let kept: PieceTable.Location? = await store?.keep(number, from: buffer, isRequested: table.isRequested(number))
         if kept != nil { table.recycle(buffer, of: number) }
         if table.finish(attempt, at: kept ?? memory, from: sender, fingerprint) { store?.note(number, isHere: true) }

@@ -1,5 +1,3 @@
-import CIsal
-
 /// Where a piece of a download is.
 enum PieceState: CaseIterable, Sendable {
     case missing
@@ -26,11 +24,4 @@ enum PieceState: CaseIterable, Sendable {
     var isFetching: Bool { self == .atPeers || self == .atOrigin }
 
     func mayBecome(_ next: PieceState) -> Bool { successors.contains(next) }
-}
-
-/// Detects damage to a piece after its arrival on this node. It does not detect forgery.
-package struct PieceChecksum: Equatable, Sendable {
-    private let value: UInt32
-
-    package init(_ bytes: [UInt8]) { value = crc32_gzip_refl(0, bytes, UInt64(bytes.count)) }
 }

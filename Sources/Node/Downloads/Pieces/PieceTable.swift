@@ -33,21 +33,10 @@ package final class PieceTable: Sendable {
         fileprivate let generation: Int
     }
 
-    /// Tells apart two versions of a piece. It is keyed for this process, so no peer can forge a match.
-    struct Fingerprint: Equatable, Sendable {
-        private let value: Int
-
-        init(_ bytes: [UInt8]) {
-            var hasher = Hasher()
-            bytes.withUnsafeBytes { hasher.combine(bytes: $0) }
-            value = hasher.finalize()
-        }
-    }
-
     /// What a peer has sent.
     private struct Delivery {
         let peer: NodeName
-        var fingerprint: Fingerprint?
+        var fingerprint: PieceFingerprint?
         /// Whether the origin's piece differs.
         var differs: Bool = false
     }
@@ -211,7 +200,8 @@ package final class PieceTable: Sendable {
     func noteProbe(took time: Duration) { state.withLock { $0.pace.noteProbe(took: time) } }
 
     /// False if the piece is not wanted any more.
-    func finish(_ attempt: Attempt, at location: Location, from sender: NodeName?, _ fingerprint: Fingerprint?) -> Bool
+    func finish(_ attempt: Attempt, at location: Location, from sender: NodeName?, _ fingerprint: PieceFingerprint?)
+        -> Bool
     {
         state.withLock { [number = attempt.number] state in
             guard attempt.generation == state.generation, location.offset != nil || number < state.requested,
@@ -230,7 +220,7 @@ package final class PieceTable: Sendable {
 
     /// Drops the pieces that peers sent, or else all, and takes the next route.
     /// - Parameter fingerprints: those of `locationsFromPeers`.
-    func noteDigestMismatch(_ fingerprints: [Int: Fingerprint]) -> (dropped: [Int], isWorthRetrying: Bool) {
+    func noteDigestMismatch(_ fingerprints: [Int: PieceFingerprint]) -> (dropped: [Int], isWorthRetrying: Bool) {
         state.withLock { state in
             let deliveries: [Int: Delivery] = exchange(&state.deliveries, with: [:])
             for (number, delivery) in deliveries {

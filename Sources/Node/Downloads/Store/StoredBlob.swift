@@ -45,7 +45,7 @@ package final class StoredBlob: Sendable {
         var found: [PieceChecksum] = []
         for number in 0..<LayerPieces.count(in: blob.size) {
             let checksum: PieceChecksum? = await work.run { [self] in
-                read(LayerPieces.range(of: number, in: blob.size)).map { hasher.add($0.bytes) }
+                read(LayerPieces.range(of: number, in: blob.size)).map(hasher.add)
             }
             guard let checksum else { return false }
             found.append(checksum)
@@ -58,23 +58,33 @@ package final class StoredBlob: Sendable {
         return true
     }
 
-    /// An intact piece, and the file that has it. Nil unless the blob is verified.
-    /// - Parameter file: that of an earlier piece, which outlasts the blob's eviction.
-    package func piece(_ number: Int, in file: File? = nil) async -> (file: File, bytes: [UInt8])? {
+    /// The blob's file, if this piece of it is intact. Nil unless the blob is verified.
+    /// - Parameter opened: the file of an earlier piece, which outlasts the blob's eviction.
+    package func file(withPiece number: Int, opened: File? = nil) async -> File? {
         guard let expected: PieceChecksum = checksums.withLock({ $0?[number] }) else { return nil }
         return await work.run { [self] in
-            guard let piece = read(LayerPieces.range(of: number, in: blob.size), in: file) else { return nil }
-            if PieceChecksum(piece.bytes) == expected { return piece }
-            onLoss(self)
-            return nil
+            withFile(opened) { file throws(SystemError) in
+                try PieceChecksum(LayerPieces.range(of: number, in: blob.size), of: file) == expected ? file : nil
+            }
         }
     }
 
+    /// An intact piece. Nil unless the blob is verified.
+    package func piece(_ number: Int) async -> [UInt8]? {
+        guard await file(withPiece: number) != nil else { return nil }
+        return await work.run { [self] in read(LayerPieces.range(of: number, in: blob.size)) }
+    }
+
     /// Bytes that are not verified. It blocks.
-    package func read(_ range: Range<UInt64>, in opened: File? = nil) -> (file: File, bytes: [UInt8])? {
+    package func read(_ range: Range<UInt64>) -> [UInt8]? {
+        withFile { file throws(SystemError) in try file.bytes(at: range.lowerBound, count: range.count) }
+    }
+
+    /// The blob is lost if `body` returns nil.
+    private func withFile<Value>(_ opened: File? = nil, _ body: (File) throws(SystemError) -> Value?) -> Value? {
         do throws(SystemError) {
             let file: File = if let opened { opened } else { try open() }
-            if try file.size() == blob.size { return (file, try file.bytes(at: range.lowerBound, count: range.count)) }
+            if try file.size() == blob.size, let value = try body(file) { return value }
         } catch {
             if error.errno != ENOENT { ToleratedErrors.note("cannot read a stored blob", error) }
             // A lack of descriptors or memory says nothing about the blob.

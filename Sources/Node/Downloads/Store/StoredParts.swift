@@ -69,7 +69,7 @@ package struct StoredParts: PartProvider {
         // A peer that gives no time expects the piece at once, and most blobs are verified in a moment.
         guard let isIntact = await stored.verify(within: max(wait, .seconds(2))) else { return .coming }
         // The receiver of a whole blob verifies it before anything uses it.
-        guard isIntact, let (file, _) = await stored.piece(piece ?? 0) else { return .absent }
+        guard isIntact, let file = await stored.file(withPiece: piece ?? 0) else { return .absent }
         let range: Range<UInt64> = piece.map { LayerPieces.range(of: $0, in: blob.size) } ?? 0..<blob.size
         return .here(file, from: range.lowerBound) { [store] isSent in
             if isSent { store.noteSent(UInt64(range.count), of: blob.digest) }
@@ -80,7 +80,7 @@ package struct StoredParts: PartProvider {
     package func handleComplaint(about number: Int, from peer: NodeName) async {
         let (blob, piece): Content = content(number)
         for piece in piece.map({ $0..<$0 + 1 }) ?? 0..<LayerPieces.count(in: blob.size) {
-            if await store.stored(blob)?.piece(piece) == nil { return }
+            if await store.stored(blob)?.file(withPiece: piece) == nil { return }
         }
     }
 }
