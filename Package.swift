@@ -247,8 +247,8 @@ let package = Package(
             "LayerPulls",
             [
                 "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
-                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity", "LazyIndex",
-                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
+                "FairShare", "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity",
+                "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
             ]),
         ours(
             "Prefetching",
@@ -482,7 +482,11 @@ let package = Package(
             ]),
         tests(
             "LayerPullsTests",
-            ["Concurrency", "ControlAPI", "LayerPulls", "LinuxSystem", "RegistryClient", "TestSupport"]),
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem",
+                "OCISpec", "RegistryClient", "TestSupport", logging,
+            ]),
         tests(
             "LazyIndexTests",
             [

@@ -70,21 +70,20 @@ import Testing
 
     @Test(arguments: [true, false]) func theIndexerFollowsAPullAndFetchesNothing(pullGoesOn: Bool) async throws {
         try await withLayer(of: 5_000_000) { rig, image, layer in
-            let blob: Digest = layer.descriptor.digest
             let spool = rig.share(image, in: try File.memory(name: "spool"))
             let table = spool.table
             let pull = PieceDownload(
                 table: table, store: spool, source: rig.puller.source(image.repository, for: nil, peers: nil))
-            let arriving = ArrivingLayers([blob: spool])
-            #expect(!arriving.hasBegun(blob, from: image.repository.name))
             var pulled: [UInt8] = try await pull.bytes(of: 0)
-            #expect(arriving.hasBegun(blob, from: image.repository.name) && !arriving.hasBegun(blob, from: "other"))
             var uploaded: [UInt8] = []
-            let isComplete: Bool = try await arriving.read(blob) { bytes, offset in
-                uploaded += bytes
-                if offset == 0, pullGoesOn { pulled += try await pull.bytes(of: 1) }
-                arriving.endPull()
-            }
+            var isComplete: Bool = true
+            do {
+                try await SpoolReader(following: spool, mayBypassDisk: false).read { bytes, offset in
+                    uploaded += bytes
+                    if offset == 0, pullGoesOn { pulled += try await pull.bytes(of: 1) }
+                    if offset == 0 { spool.end() }
+                }
+            } catch is SpoolReader.Interrupted { isComplete = false }
             #expect(isComplete == pullGoesOn && SHA256.hash(uploaded) == SHA256.hash(pulled))
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == UInt64(pulled.count))
         }
@@ -94,7 +93,7 @@ import Testing
     func anUploadedPieceBypassesOnlyASlowDiskWithoutPeers(isSlow: Bool, hasPeer: Bool) async throws {
         let isWritten = hasPeer || !isSlow
         try await withLayer(of: Int(LayerPieces.size) + 1000) { rig, image, layer in
-            let (blob, file) = (layer.descriptor.digest, try File.memory(name: "spool"))
+            let file = try File.memory(name: "spool")
             let spool = rig.share(image, in: file)
             let table = spool.table
             let pull = PieceDownload(
@@ -102,13 +101,13 @@ import Testing
             var pulled = try await pull.bytes(of: 0)
             if hasPeer { _ = await spool.read(0, mayFetch: false, wait: .zero) }
             if isSlow { spool.noteSlowDisk() }
-            let bypass = SpoolBypass()
-            let isComplete = try await ArrivingLayers([blob: spool]).read(blob, through: bypass) { bytes, offset in
+            let reader = SpoolReader(following: spool, mayBypassDisk: true)
+            try await reader.read { bytes, offset in
                 #expect(SHA256.hash(bytes) == SHA256.hash(pulled))
                 let next = Int(offset / LayerPieces.size) + 1
                 if next < table.count { pulled = try await pull.bytes(of: next) }
             }
-            #expect(isComplete && spool.hasGaps != isWritten)
+            #expect(spool.hasGaps != isWritten && reader.canStart == isWritten)
             #expect(try file.size() == layer.descriptor.size - (isWritten ? 0 : 1000))
             #expect(spool.residency.bits == [isWritten ? 3 : 1])
             #expect(rig.bytes(from: "registry/\(image.repository.registry)") == layer.descriptor.size)
@@ -123,7 +122,7 @@ import Testing
             let pod: PieceSource = rig.source(image.repository)
             // A spool that has not kept the layer's piece.
             let spool = hasSpool ? rig.share(image, in: try File.sealed(name: "full", [])) : nil
-            let download = IndexerDownload(blob: layer.descriptor, spool: spool, source: pod)
+            let download = SpoolReader(layer.descriptor, spool: spool, source: pod)
             func fillSlots(_ free: Int) async throws {
                 try #require(download.canStart == (free > 0))
                 #expect(pod.engine.hasSlot(for: pod.download(layer.diffID, blob: layer.diffID, isFile: false)))

@@ -50,10 +50,13 @@ package final class LayerSpool: PieceStore, PartProvider {
     /// Writeback begins `minPacedSize` behind. A disk that falls further behind is slower than the pull.
     private static let maxBacklog = Int(minPacedSize) + 64 << 20
 
+    package let key: LayerKey
     package let parts: PartSet
     package let table: PieceTable
     /// The repository from which pieces are fetched for peers.
     let source: PieceSource
+    /// Wakes when a piece arrives or a use ends. The spools of a node share it.
+    let changes: Signal
     private let budget: SpaceBudget
     private let makeDraft: DraftMaker
     /// Its lock is held while the disk is used.
@@ -64,8 +67,12 @@ package final class LayerSpool: PieceStore, PartProvider {
     private let relays = SharedAllowance(12)
     private let state: Mutex<State>
 
-    init(_ blob: Descriptor, key: LayerKey, from source: PieceSource, budget: SpaceBudget, draft: @escaping DraftMaker)
-    {
+    init(
+        _ blob: Descriptor, key: LayerKey, from source: PieceSource, budget: SpaceBudget, changes: Signal = Signal(),
+        draft: @escaping DraftMaker
+    ) {
+        self.key = key
+        self.changes = changes
         parts = PartSet(blob, key: key, hasOneTree: source.ignoresRanges)
         table = PieceTable(blob)
         self.source = source.forOthers
@@ -87,6 +94,10 @@ package final class LayerSpool: PieceStore, PartProvider {
     package var isOfMirror: Bool { source.isForMirror }
     var hasGaps: Bool { state.withLock { !$0.gaps.isEmpty } }
 
+    package func isOf(_ blob: Digest, in repository: Reference) -> Bool {
+        table.blob.digest == blob && source.origin.name == repository.name
+    }
+
     // MARK: - Use
 
     package func begin(_ use: Use = .keeping) { state.withLock { $0.users.append(use) } }
@@ -98,6 +109,7 @@ package final class LayerSpool: PieceStore, PartProvider {
             return state.users.isEmpty
         }
         guard isUnused else { return }
+        changes.wake()
         source.work.post { [self] in
             storage.withLock { if case .open(_, _, let reservation) = $0 { reservation.release() } }
         }
@@ -109,7 +121,13 @@ package final class LayerSpool: PieceStore, PartProvider {
     /// The time of the last use; nil while it is in use.
     var unusedSince: ContinuousClock.Instant? { state.withLock { $0.users.isEmpty ? $0.lastUse : nil } }
 
-    func attach(_ bypass: SpoolBypass) { state.withLock { $0.bypass = bypass } }
+    /// It lasts while the caller keeps the result.
+    func beginBypass() -> SpoolBypass {
+        let bypass = SpoolBypass()
+        state.withLock { $0.bypass = bypass }
+        return bypass
+    }
+
     func noteSlowDisk() { state.withLock { $0.isDiskSlow = true } }
 
     // MARK: - PieceStore
@@ -120,6 +138,7 @@ package final class LayerSpool: PieceStore, PartProvider {
 
     package func note(_ number: Int, isHere: Bool) {
         state.withLock { $0.residency.note(number, isHere: isHere && !$0.gaps.contains(number)) }
+        changes.wake()
     }
 
     package func keep(_ number: Int, from buffer: File, isRequested: Bool) async -> PieceTable.Location? {

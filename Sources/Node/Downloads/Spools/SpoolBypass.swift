@@ -1,9 +1,10 @@
+import Concurrency
 import Glibc
 import LinuxSystem
 
 /// Takes the pieces of a layer to its upload in memory while the disk is too slow for them:
 /// docs/internals/formats/lazy.md, "Slow disks". Thread-safe.
-package final class SpoolBypass: Sendable {
+final class SpoolBypass: Sendable {
     enum Decision { case pass, wait, write }
 
     /// How far an upload has come. A value.
@@ -12,11 +13,14 @@ package final class SpoolBypass: Sendable {
         var next: Int = 0
         var isOver: Bool = false
 
+        /// The time since the upload's start until which a pull waits for it.
+        var allowedTime: Duration { grace + timePerPiece * next }
+
         /// - Parameter elapsed: the time since the upload's start.
         func decide(_ number: Int, elapsed: Duration) -> Decision {
             guard !isOver, number >= next else { return .write }
             if number < next + window { return .pass }
-            return elapsed < grace + timePerPiece * next ? .wait : .write
+            return elapsed < allowedTime ? .wait : .write
         }
     }
 
@@ -25,19 +29,20 @@ package final class SpoolBypass: Sendable {
     /// A pull waits for an upload that averages 40 MB/s. Writing both files and pieces to a cloud disk is no faster.
     private static let timePerPiece: Duration = .milliseconds(100)
     private static let grace: Duration = .seconds(2)
-    private static let pollInterval: Duration = .milliseconds(10)
 
     private let start: ContinuousClock.Instant = .now
     private let state = Monitor<(progress: Progress, pieces: [Int: [UInt8]])>((Progress(), [:]))
-
-    package init() {}
+    private let changes = Signal()
 
     /// False if the piece has to be written.
     func pass(_ number: Int, bytes: () async throws -> [UInt8]) async throws -> Bool {
         while true {
-            switch state.withLock({ $0.progress }).decide(number, elapsed: .now - start) {
+            try Task.checkCancellation()
+            let seen: UInt64 = changes.generation
+            let progress: Progress = state.withLock { $0.progress }
+            switch progress.decide(number, elapsed: .now - start) {
             case .write: return false
-            case .wait: try await Task.sleep(for: Self.pollInterval)
+            case .wait: await changes.wait(after: seen, atMost: max(.zero, start + progress.allowedTime - .now))
             case .pass:
                 let piece: [UInt8] = try await bytes()
                 state.withLock { $0.pieces[number] = piece }
@@ -48,13 +53,17 @@ package final class SpoolBypass: Sendable {
 
     /// Notes that the upload has reached this piece. Nil unless it was passed.
     func take(_ number: Int) -> [UInt8]? {
-        state.withLock { state in
+        defer { changes.wake() }
+        return state.withLock { state in
             state.progress.next = number
             return state.pieces.removeValue(forKey: number)
         }
     }
 
-    func end() { state.withLock { ($0.progress.isOver, $0.pieces) = (true, [:]) } }
+    func end() {
+        state.withLock { ($0.progress.isOver, $0.pieces) = (true, [:]) }
+        changes.wake()
+    }
 
     /// Whether the pieces and files of a layer are more than the kernel leaves unwritten. Otherwise no start waits for them.
     static func exceedsPageCache(_ size: UInt64, vmstat: [UInt8]? = try? readProcFile("/proc/vmstat")) -> Bool {

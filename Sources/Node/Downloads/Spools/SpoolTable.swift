@@ -23,6 +23,7 @@ package final class SpoolTable: Sendable {
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
     private let spools: Mutex<[WireID: LayerSpool]> = Mutex([:])
+    private let changes = Signal()
 
     package init(cluster: ClusterNode?, budget: SpaceBudget, keepsAll: Bool = false) {
         self.cluster = cluster
@@ -76,7 +77,8 @@ package final class SpoolTable: Sendable {
         func make(_ key: LayerKey?) -> LayerSpool {
             LayerSpool(
                 blob, key: key ?? LayerKey(secret: SHA256.hash((0..<16).map { _ in UInt8.random(in: 0...255) })),
-                from: source, budget: budget, draft: draft ?? { [budget] in try BlobDraft(unnamedIn: budget.directory) }
+                from: source, budget: budget, changes: changes,
+                draft: draft ?? { [budget] in try BlobDraft(unnamedIn: budget.directory) }
             )
         }
         return spools.withLock { spools in
@@ -104,6 +106,16 @@ package final class SpoolTable: Sendable {
     /// Tells peers of these downloads. Returns once the other nodes that want the blobs are known.
     package func announce(_ spools: [LayerSpool]) async {
         if cluster?.isAlone == false { await cluster?.partTable.join(spools) }
+    }
+
+    /// Waits until one of these spools has its first piece, and returns the position of the first such spool.
+    package func firstToBegin(of spools: [LayerSpool]) async throws -> Int {
+        while true {
+            try Task.checkCancellation()
+            let seen: UInt64 = changes.generation
+            if let position = spools.firstIndex(where: { $0.table.state(of: 0) == .stored }) { return position }
+            await changes.wait(after: seen)
+        }
     }
 
     /// The verified pieces of a layer from this repository, which are then kept for longer; nil when they are gone.
@@ -146,11 +158,5 @@ package final class SpoolTable: Sendable {
         }
         for (id, spool) in dropped { cluster?.partTable.remove(id, of: spool) }
         return !dropped.isEmpty
-    }
-}
-
-extension LayerSpool {
-    fileprivate func isOf(_ blob: Digest, in repository: Reference) -> Bool {
-        table.blob.digest == blob && source.origin.name == repository.name
     }
 }

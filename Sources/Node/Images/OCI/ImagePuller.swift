@@ -70,9 +70,8 @@ struct ImagePuller {
         }
         let pieces: [Digest: LayerSpool] = unshared == .policy ? [:] : await join(missing, of: manifest)
         defer { for spool in pieces.values { spool.end() } }
-        let arriving = ArrivingLayers(pieces)
-        defer { arriving.endPull() }
-        if keepsPieces, !manifest.isModel { offers?.begin(manifest, during: arriving) }
+        let uploads = Task { if keepsPieces, !manifest.isModel { try await offers?.follow(pieces, of: manifest) } }
+        defer { uploads.cancel() }
         var routes = DownloadContext(pieces: pieces, copies: manifest.peerCopies)
         routes.onArrived = onArrived
         routes.lookForIndex = { [indexes] in await indexes.replaceDownload(of: $0, in: manifest) }

@@ -15,6 +15,9 @@ import Synchronization
 /// docs/internals/formats/lazy.md, "Invalid indexes". With an invalid index the file never becomes complete, so
 /// chunkgate would not notice by itself. Thread-safe.
 package final class IndexAuditor: Sendable {
+    /// See `FilePuller.downloadAgain`.
+    typealias Download = @Sendable (FileContent, _ origin: Reference) async throws -> AgentError?
+
     /// Time until a file is audited again: after a full download, and after anything less.
     private static let pause: (long: Duration, short: Duration) = (.seconds(3600), .seconds(30))
     /// Chunks of one request that are rechecked.
@@ -23,21 +26,26 @@ package final class IndexAuditor: Sendable {
     private static let maxAudits: Int = 64
 
     private let node: ImageDependencies
-    private let files: FilePuller
-    private let audits: SingleFlight<Digest, Void> = SingleFlight()
-    /// One download at a time, since each takes the file's size on disk.
-    private let semaphore = KeyedSemaphore(each: 1, all: 1)
+    private let download: Download
+    private let audits = RepositoryTasks(slots: IndexAuditor.maxAudits)
+    /// Each download takes its file's size on disk. The second is for another repository, since the first may stall.
+    private let semaphore = KeyedSemaphore(each: 1, all: 2)
     private let pausedUntil: Mutex<[Digest: ContinuousClock.Instant]> = Mutex([:])
 
-    package init(_ node: ImageDependencies, _ files: FilePuller) { (self.node, self.files) = (node, files) }
+    package convenience init(_ node: ImageDependencies, _ files: FilePuller) {
+        self.init(node) { try await files.downloadAgain($0, from: $1) }
+    }
+
+    init(_ node: ImageDependencies, download: @escaping Download) {
+        self.node = node
+        self.download = download
+    }
 
     /// Notes a request to the origin. One that bypasses caches follows a mismatch. Never blocks.
     package func note(_ request: SourceRequest) {
-        guard request.plan.bypassCaches, let file = request.description.layout.index.file,
-            audits.running.count < Self.maxAudits
-        else { return }
+        guard request.plan.bypassCaches, let file = request.description.layout.index.file else { return }
         let layer: Digest = request.blob.blob
-        audits.begin(layer) { [self] in
+        audits.begin(layer, of: request.reference.name) { [self] in
             guard pausedUntil.withLock({ $0[layer].map { $0 < .now } ?? true }) else { return }
             let pause: Duration = await audit(file, request)
             pausedUntil.withLock { times in
@@ -53,7 +61,7 @@ package final class IndexAuditor: Sendable {
         do {
             guard try await isStillWrong(request) else { return Self.pause.short }
             node.logger.warning("a file does not match its chunk index, and is downloaded in full", metadata: metadata)
-            if try await semaphore.run("", { try await files.downloadAgain(file, from: request.reference) }) != nil {
+            if try await semaphore.run(request.reference.name, { try await download(file, request.reference) }) != nil {
                 node.logger.error("the origin's copy of a file does not match its digest", metadata: metadata)
             }
             return Self.pause.long

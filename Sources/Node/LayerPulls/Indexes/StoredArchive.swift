@@ -6,11 +6,12 @@ import LazyIndex
 import LinuxSystem
 
 /// The uncompressed archive of a layer that is complete on this node.
-struct StoredArchive: Sendable {
+struct StoredArchive: LayerBytes {
     /// A multiple of the indexer's piece size.
     private static let pieceSize: Int = 4 << 20
 
     let size: UInt64
+    let canStart: Bool = true
     private let headers: [UInt8]
     /// Nil for a layer without file data.
     private let data: File?
@@ -29,7 +30,6 @@ struct StoredArchive: Sendable {
         self.work = work
     }
 
-    /// Passes on the archive in order, in pieces of one size except for the last.
     func read(_ take: (_ bytes: [UInt8], _ offset: UInt64) async throws -> Void) async throws {
         let assembler = try ArchiveAssembler(headers: headers)
         var (offset, device): (UInt64, UInt64) = (0, 0)
