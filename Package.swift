@@ -505,9 +505,10 @@ let package = Package(
         tests(
             "LayerPullsTests",
             [
-                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FetchScheduling",
-                "Fetching", "Gossip", "ImageState", "Images", "Integrity", "LayerPulls", "LinuxSystem", "OCISpec",
-                "PeerNetwork", "PeerTestSupport", "PullTestSupport", "RegistryClient", "Telemetry", "TestSupport",
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FetchScheduling", "Fetching", "Gossip", "ImageState", "Images", "Integrity", "LayerPulls", "LazyIndex",
+                "LinuxSystem", "OCISpec", "PeerNetwork", "PeerTestSupport", "PullTestSupport", "RegistryClient",
+                "Telemetry", "TestSupport", logging,
             ]),
         tests(
             "LazyIndexTests",
