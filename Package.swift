@@ -243,13 +243,7 @@ let package = Package(
                 "FetchScheduling", "Fetching", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec",
                 "RegistryClient", "Telemetry", logging,
             ]),
-        ours(
-            "LayerPulls",
-            [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
-                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity", "LazyIndex",
-                "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
-            ]),
+        ours("LayerPulls", ["AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FairShare", "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging]),
         ours(
             "Prefetching",
             [
