@@ -396,9 +396,9 @@ let package = Package(
         tests(
             "ClusterTests",
             [
-                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "FetchScheduling", "Fetching", "Gossip",
-                "ImageFormat", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec", "PeerNetwork",
-                "RegistryClient", "Telemetry", "TestSupport", "Zstandard", logging,
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "FetchScheduling", "Fetching",
+                "Gossip", "ImageFormat", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec",
+                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
         tests("ContainerdTests", ["Containerd"]),
