@@ -1,5 +1,6 @@
 import ChunkCore
 import LinuxSystem
+import PeerNetwork
 import Synchronization
 
 @testable import Cluster
@@ -22,6 +23,14 @@ final class FakeFileProvider: PartProvider {
     func handleComplaint(about number: Int, from peer: NodeName) {}
 }
 
+extension SharedMetadata {
+    func digest(of number: Int) -> Digest { provider.parts.part(number).digest }
+
+    func name(of number: Int, asker: NodeName, supplier: NodeName) -> WireID {
+        provider.parts.part(number).request(asker: asker, supplier: supplier).part
+    }
+}
+
 extension PartTable {
     typealias Read = @Sendable (_ real: any PartProvider, _ number: Int) async -> PartAnswer
 
@@ -36,7 +45,10 @@ extension PartTable {
         func handleComplaint(about number: Int, from peer: NodeName) {}
     }
 
-    var providers: [any PartProvider] { entries.withLock { $0.values.flatMap { $0.providers } } }
+    var allProviders: [any PartProvider] { entries.withLock { $0.values.flatMap { $0.providers } } }
+
+    /// The providers of blobs and pieces.
+    var providers: [any PartProvider] { allProviders.filter { !$0.parts.kind.isMetadata } }
 
     /// Answers in place of the present providers, and ignores complaints.
     func intercept(_ read: @escaping Read) { for real in providers { add(Interceptor(real: real, answer: read)) } }

@@ -127,7 +127,7 @@ import Testing
             var beyond = shared.part(1).request(asker: asker, supplier: supplier)
             beyond.at = 2
             for request in [guessed, replayed, beyond] {
-                if case .absent? = await nodes[0].cluster.partTable.answer(request, for: asker) { continue }
+                if case .absent = await nodes[0].cluster.partTable.answer(request, for: asker) { continue }
                 Issue.record("\(request) was not refused")
             }
         }

@@ -326,7 +326,9 @@ import Testing
 
 @Suite struct MetadataRecordTests {
     @Test func aLearnedTraceLeavesTheRecordAsEarlierReleasesReadIt() throws {
-        var shared = SharedMetadata(SHA256.hash([1]), key: ManifestKey(manifest: [1])) { _ in nil }
+        let parts = PartSet(documentsOf: SHA256.hash([1]), key: ManifestKey(manifest: [1]))
+        let provider = MetadataProvider(parts, open: { _ in nil }, isComing: { _ in false })
+        var shared = SharedMetadata(manifest: SHA256.hash([1]), provider: provider, seeksPeers: true)
         shared.present = [.index: .zero, .learnedTrace: .zero]
         #expect(shared.record.payload == [2, 4, 0b11_00_11_00])
         for document in MetadataDocument.allCases { shared.present[document] = .zero }

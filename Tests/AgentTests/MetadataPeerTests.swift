@@ -145,7 +145,8 @@ import Testing
             #expect(digests.allSatisfy { metadata.has(.config, of: $0) && !metadata.has(.trace, of: $0) })
             metadata.expire(at: now + .seconds(601))
             #expect(digests.map { metadata.has(.config, of: $0) } == [true, false])
-            #expect(metadata.state.withLock { [$0.shared.count, $0.byID.count, $0.expiries.count] } == [1, 1, 0])
+            #expect(metadata.state.withLock { [$0.shared.count, $0.expiries.count] } == [1, 0])
+            #expect(nodes[0].cluster.partTable.entries.withLock { $0.count } == 1)
         }
     }
 

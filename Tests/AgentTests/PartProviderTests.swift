@@ -23,11 +23,14 @@ import Testing
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {
     enum Kind: CaseIterable {
         case wholeBlobs, imagePieces, cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile
+        case nativeParts, documents
     }
 
     /// A real provider that has all parts of private content.
     private struct Fixture {
         let expected: [[UInt8]]
+        /// The record that the owner of metadata announces. Nil for other parts.
+        var ownersRecord: ContentRecord.State?
         /// Takes the content away, as its owner would.
         let discard: () async throws -> Void
     }
@@ -119,19 +122,24 @@ import Testing
 
     private func check(_ fixture: Fixture, on node: ClusterNode) async throws {
         let table: PartTable = node.partTable
-        let parts: PartSet = try #require(table.providers.first?.parts)
+        let isMetadata: Bool = fixture.ownersRecord != nil
+        let provider = try #require(table.allProviders.first { $0.parts.kind.isMetadata == isMetadata })
+        let parts: PartSet = provider.parts
+        let count: Int = fixture.expected.count
+        let whole: ContentRecord.State = fixture.ownersRecord ?? .complete
         let asker = try #require(NodeName("asker"))
         let stranger = try #require(NodeName("stranger"))
         func announced() -> ContentRecord.State? {
             _ = table.publishChanges()
+            if isMetadata { return node.view.snapshot.index.record(of: node.own, about: parts.id)?.state }
             return table.entries.withLock { $0[parts.id]?.announced.state }
         }
-        try #require(parts.count == fixture.expected.count && parts.key != nil)
-        #expect(announced() == .complete)
-        let requests: [PartRequest] = (0..<parts.count).map { parts.part($0).request(asker: asker, supplier: node.own) }
+        try #require((isMetadata || parts.count == count) && parts.key != nil)
+        #expect(announced() == whole)
+        let requests: [PartRequest] = (0..<count).map { parts.part($0).request(asker: asker, supplier: node.own) }
         for (number, right) in requests.enumerated() {
             let bare = PartRequest(part: WireID(parts.part(number).digest), at: number, blob: parts.id)
-            let positions: [Int?] = [nil, -1, 1 - number, parts.count]
+            let positions: [Int?] = [nil, -1, 1 - number, count]
             for wrong in [bare] + positions.map({ PartRequest(part: right.part, at: $0, blob: parts.id) }) {
                 #expect(try await served(wrong, to: asker, by: node) == nil)
             }
@@ -141,13 +149,13 @@ import Testing
             #expect(try await served(right, to: asker, by: node) == SHA256.hash(fixture.expected[number]))
         }
         // The rig has no fetch engine, which the verification of stored chunks needs.
-        if !(table.providers[0] is StoredFileProvider) {
+        if !(provider is StoredFileProvider) {
             await table.check(PeerComplaint(chunk: requests[1].part, blob: parts.id, at: 1), from: asker)
             let isServed: Bool = try await served(requests[1], to: asker, by: node) != nil
-            #expect(isServed == (announced() == .complete), "a withdrawn part is not announced")
+            #expect(isServed == (announced() == whole), "a withdrawn part is not announced")
         }
         try await fixture.discard()
-        #expect(announced() == nil || announced() == .registered)
+        #expect(announced() == nil || !isMetadata && announced() == .registered)
         for request in requests { #expect(try await served(request, to: asker, by: node) == nil) }
     }
 
@@ -216,6 +224,27 @@ import Testing
             cluster.partTable.add(
                 StoredFileProvider(file: file, blob: id, blobs: cluster.blobs, complaints: complaints))
             return Fixture(expected: pieces) { cluster.blobs.table.withLock { $0.swarms[blob] = nil } }
+        case .nativeParts:
+            let images: ImageSharing = node.cluster.images
+            let blob = BlobKey(blob: file.layer, index: file.layer)
+            let parts: [[UInt8]] = [[1], [2, 3]]
+            await images.join(
+                image.manifest, from: image.repository.name, blobs: [blob], digests: parts.map { SHA256.hash($0) },
+                key: key, isMounting: false)
+            for part in parts {
+                images.offer(SHA256.hash(part), of: image.manifest) { try File.sealed(name: "part", part) }
+            }
+            return Fixture(expected: parts, ownersRecord: .registered) { images.part(image.manifest, alone: [blob]) }
+        case .documents:
+            let metadata: MetadataSharing = node.cluster.metadata
+            let documents: [[UInt8]] = [[1], [2, 3]]
+            metadata.shareMetadata(of: image.manifest, bytes: image.document, repository: image.repository.name) {
+                documents.indices.contains($0) ? try? File.sealed(name: "document", documents[$0]) : nil
+            }
+            for document in [MetadataDocument.config, .index] {
+                metadata.settle(document, of: image.manifest, isHere: true)
+            }
+            return Fixture(expected: documents, ownersRecord: .partial) { metadata.withdraw(image.manifest) }
         }
     }
 

@@ -187,7 +187,7 @@ import Testing
         #expect(swarm.id == ids[0] && swarm.ids.count == 2 && swarm.unannounced.isEmpty)
     }
 
-    @Test func anIDGoesWithItsLastImageAndPartsAreFoundByTheirDigests() throws {
+    @Test func anIDGoesWithItsLastImage() throws {
         func digest(_ text: String) -> Digest { SHA256.hash(Array(text.utf8)) }
         func shared(_ number: Int, keys: [BlobKey]) -> SharedImage? {
             SharedImage(
@@ -200,12 +200,10 @@ import Testing
             _ = images.set(shared(number, keys: [key] + (number == 7 ? [top] : [])), for: digest("image \(number)"))
         }
         let seventh = try #require(shared(7, keys: [key, top]))
-        let request = try #require(seventh.part(digest("part 7"), size: 1)).request(asker: above, supplier: state.own)
-        #expect(images.candidates(for: request) == [digest("image 7")])
         let dropped: [WireID] = images.set(shared(7, keys: [key]), for: digest("image 7")).ids
         #expect(dropped == [seventh.blobs[1]])
         let gone: [[WireID]] = (0..<1000).map { images.set(nil, for: digest("image \($0)")).ids }
-        #expect(gone.dropLast().allSatisfy { $0.isEmpty } && gone.last == [seventh.first] && images.footprint == 0)
+        #expect(gone.dropLast().allSatisfy { $0.isEmpty } && gone.last == [seventh.blobs[0]] && images.footprint == 0)
     }
 
     @Test func aPrivateChunkIsForItsAskerAlone() throws {
@@ -245,7 +243,8 @@ import Testing
         let digests: [Digest?] = [layout.index[0].digest, nil, layout.index[1].digest]
         let own = state.own
         func number(_ name: WireID, at: Int?, _ key: ManifestKey?, _ asker: NodeName) -> Int? {
-            PartRequest(part: name, at: at, blob: id).number(among: digests, key: key, asker: asker, supplier: own)
+            PartSet(nativeParts: digests, firstBlob: id, key: key)
+                .number(in: PartRequest(part: name, at: at, blob: id), asker: asker, supplier: own)
         }
         let digest = layout.index[1].digest
         // Nodes of an earlier release say no number.

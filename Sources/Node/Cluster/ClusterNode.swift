@@ -153,22 +153,20 @@ package final class ClusterNode: Sendable {
         deltas = DeltaPlans(view, blobs: blobs)
         retention = RetentionPeers(view, blobs: blobs, trackers: trackers, client: client)
         chunks = PeerChunkSource(view, blobs: blobs, deltas: deltas, client: client, gate: dependencies.gate)
-        metadata = MetadataSharing(
-            view, client: client, trackers: trackers, waiting: waiting,
-            policy: SharingPolicy(unshared: settings.unsharedImages))
         var downloadLimits = PeerClient.Limits()
         downloadLimits.connect = TrackerSchedule.downloadTimeout
         transfers = PeerTransfers(view, client: makeClient(downloadLimits), urgentClient: client)
-        partTable = PartTable(view, trackers: trackers)
+        partTable = PartTable(view, trackers: trackers, waiting: waiting)
+        metadata = MetadataSharing(
+            view, transfers: transfers, trackers: trackers, partTable: partTable,
+            policy: SharingPolicy(unshared: settings.unsharedImages))
         let complaints = ChunkComplaints(
             view: view, blobs: blobs, fetchQueue: dependencies.fetchQueue, gate: dependencies.gate)
         images = ImageSharing(
             view, transfers: transfers, trackers: trackers, blobs: blobs, partTable: partTable, complaints: complaints,
-            metadata: metadata,
-            waiting: waiting)
+            metadata: metadata)
         responder = PeerResponder(
-            view, blobs: blobs, waiting: waiting, images: images, metadata: metadata, partTable: partTable,
-            complaints: complaints,
+            view, blobs: blobs, waiting: waiting, images: images, partTable: partTable, complaints: complaints,
             dependencies: dependencies)
         // Weak, because it refers to the trackers.
         let refresh: @Sendable ([WireID]) -> Void = { [blobs, weak partTable] ids in

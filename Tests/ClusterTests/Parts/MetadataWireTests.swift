@@ -9,6 +9,8 @@ import LinuxSystem
 import Logging
 import PeerNetwork
 import Settings
+import Synchronization
+import TestSupport
 import Testing
 
 @testable import Cluster
@@ -63,9 +65,7 @@ import Testing
                 .part(blob.index, size: 1)?.request(asker: asker, supplier: node.own)
         }
         func document(_ number: Int, of name: Digest, _ key: ManifestKey) -> PartRequest {
-            let shared = SharedMetadata(name, key: key) { _ in nil }
-            return PartRequest(
-                part: shared.name(of: number, asker: asker, supplier: node.own), at: number, blob: shared.id)
+            PartSet(documentsOf: name, key: key).part(number).request(asker: asker, supplier: node.own)
         }
         let layer = LayerKey(secret: manifest)
         #expect(native(nil) == publicIndex && native(key) == privateIndex)
@@ -94,6 +94,41 @@ import Testing
         #expect(try await response(to: publicIndex) == .found([5]))
         node.images.part(other, alone: [blob])
         #expect(try await response(to: publicIndex, wait: .seconds(30)) == .absent)
+    }
+
+    @Test func eachOfManyImagesWithTheSameFirstBlobServesItsOwnPart() async throws {
+        let parts: [Digest] = (0..<200).map { SHA256.hash([9, $0]) }
+        for (number, part) in parts.enumerated() {
+            await node.images.join(part, from: "r.test/a", blobs: [blob], digests: [part], key: nil, isMounting: false)
+            node.images.offer(part, of: part) { try File.sealed(name: "bootstrap", [UInt8(number)]) }
+        }
+        let request = PartRequest(part: WireID(parts[7]), at: 0, blob: publicIndex.blob)
+        #expect(try await response(to: request) == .found([7]))
+        for part in parts { node.images.part(part, alone: []) }
+        #expect(node.partTable.entries.withLock { $0.isEmpty })
+    }
+
+    @Test(arguments: [false, true])
+    func aWaitingRequestIsAnsweredWhenItsPartArrivesOrIsWithdrawn(arrives: Bool) async throws {
+        let isHere = Atomic(false)
+        await join(manifest, key: nil)
+        node.metadata.shareMetadata(of: manifest, bytes: [3], repository: "r.test/a") { _ in
+            isHere.load(ordering: .acquiring) ? try? File.sealed(name: "config", [1]) : nil
+        }
+        node.metadata.expect([.config], of: manifest)
+        async let part: Response = response(to: publicIndex, wait: .seconds(30))
+        async let document: Response = response(to: config, wait: .seconds(30))
+        let room: WaitingRoom = node.partTable.waiting
+        try #require(await Wait.eventually(.seconds(20)) { room.waiting.withLock { $0.count } == 2 })
+        if arrives {
+            offer(of: manifest)
+            isHere.store(true, ordering: .releasing)
+            node.metadata.settle(.config, of: manifest, isHere: true)
+        } else {
+            node.images.part(manifest, alone: [blob])
+        }
+        #expect(await Wait.eventually(.seconds(20)) { room.waiting.withLock { $0.count } == 0 })
+        #expect(try await [part, document] == (arrives ? [.found([5]), .found([1])] : [.absent, .absent]))
     }
 
     @Test func onlyARequestThatWaitsLearnsThatADocumentIsComing() async throws {

@@ -7,7 +7,6 @@ import Gossip
 import Integrity
 import LinuxSystem
 import Logging
-import PeerNetwork
 import Synchronization
 import Telemetry
 
@@ -24,19 +23,16 @@ package final class ImageSharing: Sendable {
     private let partTable: PartTable
     private let complaints: ChunkComplaints
     private let metadata: MetadataSharing
-    private let waiting: WaitingRoom
 
     init(
         _ view: ClusterView, transfers: PeerTransfers, trackers: Trackers, blobs: SharedBlobs, partTable: PartTable,
-        complaints: ChunkComplaints,
-        metadata: MetadataSharing, waiting: WaitingRoom
+        complaints: ChunkComplaints, metadata: MetadataSharing
     ) {
         (self.view, self.transfers, self.trackers) = (view, transfers, trackers)
         self.blobs = blobs
         self.partTable = partTable
         self.complaints = complaints
         self.metadata = metadata
-        self.waiting = waiting
     }
 
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
@@ -48,6 +44,7 @@ package final class ImageSharing: Sendable {
     ) async {
         var new = SharedImage(image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
         new?.layers = layers
+        if !digests.isEmpty, let parts = new?.parts { new?.provider = provider(of: parts, digests, in: image) }
         guard let shared = new else { return images.withLock { replace(image, by: nil, in: &$0) } }
         let isNew: Bool = images.withLock { images in
             guard images.all[image]?.keys != keys else { return false }
@@ -75,7 +72,12 @@ package final class ImageSharing: Sendable {
     }
 
     private func replace(_ image: Digest, by new: SharedImage?, in images: inout SharedImages, alone: [BlobKey] = []) {
+        let old: MetadataProvider? = images.all[image]?.provider
         let unused: (ids: [WireID], layers: [LayerKey]) = images.set(new, for: image)
+        if old !== new?.provider {
+            if let provider = new?.provider { partTable.add(provider) }
+            if let old { partTable.remove(old.parts.id, of: old) }
+        }
         blobs.withdraw(unused.ids, and: alone)
         for layer in unused.layers { metadata.withdraw(layer.name) }
         for layer in new?.layers ?? [] { metadata.keep(layer.key.name) }
@@ -113,11 +115,9 @@ package final class ImageSharing: Sendable {
     /// Forgets an image that is no longer here. `alone` are its blobs that no other image has.
     package func part(_ image: Digest, alone: [BlobKey]) {
         images.withLock { images in
-            let shared: SharedImage? = images.all[image]
             // An id goes with the last image that has it: the images that stay may be private.
             replace(image, by: nil, in: &images, alone: alone)
             metadata.withdraw(image)
-            for case let part? in shared?.digests ?? [] { waiting.wake(.part(part)) }
         }
     }
 
@@ -159,52 +159,25 @@ package final class ImageSharing: Sendable {
 
     /// Makes a part of an image available to peers.
     package func offer(_ digest: Digest, of image: Digest, open: @escaping @Sendable () async throws -> File) {
-        images.withLock { $0.offer(digest, of: image, open: open) }
-        waiting.wake(.part(digest))
-    }
-
-    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
-        let deadline = view.now + min(request.wait, PeerProtocol.maxWait)
-        while true {
-            switch find(request, peer) {
-            case .unknown: return .absent(nil)
-            case .here(let open):
-                do {
-                    let file = try await open()
-                    return .found([ChunkBytes(file: file, range: 0..<(try file.size()))], residency: nil)
-                } catch {
-                    view.logger.warning("cannot serve image metadata", metadata: ["error": "\(error)"])
-                    return .absent(nil)
-                }
-            case .coming(let part):
-                guard view.now < deadline, !Task.isCancelled else { return .absent(nil) }
-                let hasWaited = await waiting.wait(for: .part(part), atMost: deadline - view.now) {
-                    if case .coming = find(request, peer) { true } else { false }
-                }
-                if !hasWaited { return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: []) }
-            }
+        let id: WireID? = images.withLock { images in
+            images.offer(digest, of: image, open: open)
+            return images.all[image]?.parts.id
         }
+        if let id { partTable.wake(id) }
     }
 
-    private enum FoundPart {
-        /// No image that is shared here has a part of that name for this peer.
-        case unknown
-        case coming(Digest)
-        case here(@Sendable () async throws -> File)
-    }
-
-    private func find(_ request: PartRequest, _ peer: NodeName) -> FoundPart {
-        images.withLock { images in
-            var found = FoundPart.unknown
-            for manifest in images.candidates(for: request) {
-                guard let image: SharedImage = images.all[manifest], image.first == request.blob,
-                    let number = request.number(among: image.digests, key: image.key, asker: peer, supplier: view.own),
-                    let part = image.digests[number]
-                else { continue }
-                if let open = image.parts[part] { return .here(open) }
-                found = .coming(part)
+    /// Every part of a joined image is expected until it is offered.
+    private func provider(of parts: PartSet, _ digests: [Digest?], in image: Digest) -> MetadataProvider {
+        let opener: @Sendable (Int) -> SharedImage.Opener? = { [weak self] number in
+            digests[number].flatMap { digest in self?.images.withLock { $0.all[image]?.offered[digest] } }
+        }
+        return MetadataProvider(parts) { [logger = view.logger] number in
+            do { return try await opener(number)?() } catch {
+                logger.warning("cannot serve image metadata", metadata: ["error": "\(error)"])
+                return nil
             }
-            return found
+        } isComing: {
+            opener($0) == nil
         }
     }
 }

@@ -26,7 +26,6 @@ package final class MetadataSharing: Sendable {
         var shared: [Digest: SharedMetadata] = [:]
         /// The images that are on this node. Their metadata does not expire.
         var kept: Set<Digest> = []
-        var byID: [WireID: Digest] = [:]
         /// The images of which something expires, and the earliest time.
         var expiries: [Digest: Duration] = [:]
 
@@ -37,14 +36,19 @@ package final class MetadataSharing: Sendable {
 
     let state: Mutex<State> = Mutex(State())
     fileprivate let view: ClusterView
-    private let client: PeerClient
+    private let transfers: PeerTransfers
     private let trackers: Trackers
-    private let waiting: WaitingRoom
+    private let partTable: PartTable
     private let policy: SharingPolicy
     private var now: Duration { view.now }
 
-    init(_ view: ClusterView, client: PeerClient, trackers: Trackers, waiting: WaitingRoom, policy: SharingPolicy) {
-        (self.view, self.client, self.trackers, self.waiting, self.policy) = (view, client, trackers, waiting, policy)
+    init(_ view: ClusterView, transfers: PeerTransfers, trackers: Trackers, partTable: PartTable, policy: SharingPolicy)
+    {
+        self.view = view
+        self.transfers = transfers
+        self.trackers = trackers
+        self.partTable = partTable
+        self.policy = policy
     }
 
     // MARK: - Announcing
@@ -57,7 +61,7 @@ package final class MetadataSharing: Sendable {
         of manifest: Digest, bytes: [UInt8], repository: String, supplier: @escaping @Sendable (Int) async -> File?
     ) {
         guard policy.policy(of: repository) != .none else { return }
-        add(SharedMetadata(manifest, key: ManifestKey(manifest: bytes), supplier: supplier))
+        add(manifest, key: ManifestKey(manifest: bytes), seeksPeers: true, supplier)
     }
 
     /// The same for a layer. All other calls take the name of its key in place of a manifest's digest.
@@ -67,15 +71,18 @@ package final class MetadataSharing: Sendable {
 
     /// Shares documents that are announced only while one of them is here.
     func shareMetadata(named name: Digest, key: ManifestKey, supplier: @escaping @Sendable (Int) async -> File?) {
-        var new = SharedMetadata(name, key: key, supplier: supplier)
-        new.seeksPeers = false
-        add(new)
+        add(name, key: key, seeksPeers: false, supplier)
     }
 
-    private func add(_ new: SharedMetadata) {
-        state.withLock { [end = now + Self.metadataLifetime, manifest = new.manifest] state in
+    private func add(_ manifest: Digest, key: ManifestKey, seeksPeers: Bool, _ open: @escaping MetadataProvider.Opener)
+    {
+        let provider = MetadataProvider(PartSet(documentsOf: manifest, key: key), open: open) { [weak self] number in
+            self.flatMap { $0.shared(manifest)?.isComing(number, now: $0.now) } ?? false
+        }
+        let new = SharedMetadata(manifest: manifest, provider: provider, seeksPeers: seeksPeers)
+        state.withLock { [end = now + Self.metadataLifetime] state in
+            if state.shared[manifest] == nil { partTable.add(provider) }
             state.shared[manifest, default: new].keptUntil = end
-            state.byID[new.id] = manifest
             state.expire(manifest, at: end)
         }
     }
@@ -95,7 +102,7 @@ package final class MetadataSharing: Sendable {
             shared.coming[document] = nil
             shared.present[document] = isHere ? lifetime.map { now + $0 } ?? Self.forever : nil
         }
-        waiting.wake(.part(WireID.document(UInt32(document.rawValue), of: manifest)))
+        if let id = shared(manifest)?.id { partTable.wake(id) }
         if isHere, let lifetime { state.withLock { [now] in $0.expire(manifest, at: now + lifetime) } }
     }
 
@@ -146,9 +153,9 @@ package final class MetadataSharing: Sendable {
     private func withdraw(_ manifest: Digest, _ state: inout State) {
         state.kept.remove(manifest)
         guard let shared = state.shared.removeValue(forKey: manifest) else { return }
-        (state.byID[shared.id], state.expiries[manifest]) = (nil, nil)
+        state.expiries[manifest] = nil
         view.noteOwn(shared.id, ContentRecord(.gone))
-        for document in MetadataDocument.allCases { waiting.wake(.part(shared.digest(of: document.rawValue))) }
+        partTable.remove(shared.id, of: shared.provider)
     }
 
     fileprivate func shared(_ manifest: Digest) -> SharedMetadata? { state.withLock { $0.shared[manifest] } }
@@ -203,12 +210,9 @@ package final class MetadataSharing: Sendable {
     ) async -> [UInt8]? {
         guard let shared = shared(manifest), !shared.avoided.contains(peer), let endpoint = view.endpoint(of: peer)
         else { return nil }
-        let request: PartRequest = PartRequest(
-            part: shared.name(of: number, asker: view.own, supplier: peer), at: number, blob: shared.id, wait: wait)
+        let part: PeerPart = shared.provider.parts.part(number, limit: UInt64(limit))
         do {
-            return try await withPeerTimeout(time, peer) {
-                try await self.download(request, from: endpoint, limit: limit)
-            }
+            return try await withPeerTimeout(time, peer) { try await self.download(part, from: endpoint, wait: wait) }
         } catch {
             if let error = error as? PeerError { view.noteFailure(error, of: peer, wait: wait, within: time) }
             changeMetadata(of: manifest) { $0.avoided.insert(peer) }
@@ -216,10 +220,10 @@ package final class MetadataSharing: Sendable {
         }
     }
 
-    private func download(_ request: PartRequest, from peer: PeerEndpoint, limit: Int) async throws -> [UInt8]? {
+    private func download(_ part: PeerPart, from peer: PeerEndpoint, wait: Duration) async throws -> [UInt8]? {
         while true {
             let bytes: Mutex<[UInt8]> = Mutex([])
-            let result: ChunkFetchResult = try await client.fetch(request, from: peer, size: UInt64(limit)) { piece in
+            let result: ChunkFetchResult = try await transfers.request(part, from: peer, wait: wait) { piece in
                 bytes.withLock { $0.append(contentsOf: piece) }
                 return .continue
             }
@@ -227,32 +231,10 @@ package final class MetadataSharing: Sendable {
             case .delivered: return bytes.withLock { $0 }
             case .absent, .refused: return nil
             // That peer's registry is slow, which is no fault of the peer.
-            case .busy where request.at == MetadataDocument.layerKeys.rawValue: return nil
+            case .busy where part.number == MetadataDocument.layerKeys.rawValue: return nil
             case .busy(let retryAfter, _): try await Task.sleep(for: max(retryAfter, .milliseconds(50)))
             }
         }
-    }
-
-    // MARK: - For peers
-
-    /// Answers a request for a document. Nil when no metadata with that id is shared here.
-    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer? {
-        guard let shared = state.withLock({ $0.byID[request.blob] }).flatMap(shared) else { return nil }
-        guard let number = request.at, shared.name(of: number, asker: peer, supplier: view.own) == request.part else {
-            return .absent(nil)
-        }
-        func isComing() -> Bool { self.shared(shared.manifest)?.isComing(number, now: now) == true }
-        var file: File? = await shared.supplier(number)
-        if file == nil, request.wait > .zero {
-            let time: Duration = min(request.wait, PeerProtocol.maxWait)
-            guard await waiting.wait(for: .part(shared.digest(of: number)), atMost: time, ifStill: isComing) else {
-                return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: [])
-            }
-            if isComing() { return .busy(retryAfter: .zero, suppliers: []) }
-            file = await shared.supplier(number)
-        }
-        guard let file, let size = try? file.size(), size > 0 else { return .absent(nil) }
-        return .found([ChunkBytes(file: file, range: 0..<size)], residency: nil)
     }
 }
 

@@ -1,9 +1,7 @@
 import Catalogue
 import ChunkCore
-import FetchScheduling
 import Integrity
 import LinuxSystem
-import PeerNetwork
 
 /// One image as peers know it: its names on the wire, and the files that a mount needs before the first chunk. A value.
 struct SharedImage {
@@ -22,7 +20,9 @@ struct SharedImage {
     /// blob. Nil where a raw blob has no seek table. An OCI image has none.
     let digests: [Digest?]
     /// Opens the parts that are here.
-    var parts: [Digest: Opener] = [:]
+    var offered: [Digest: Opener] = [:]
+    /// Nil for an image without parts.
+    var provider: MetadataProvider?
     /// Its layers that are also shared by themselves.
     var layers: Set<HeldLayer> = []
 
@@ -41,29 +41,11 @@ struct SharedImage {
     /// The ids of its blobs, and those that they have as layers.
     var ids: [WireID] { blobs + layers.compactMap(\.id) }
 
-    /// The first blob. Nodes that have the parts are found by their interest in it.
-    var first: WireID { blobs[0] }
+    /// Nodes that have the parts are found by their interest in the first blob.
+    var parts: PartSet { PartSet(nativeParts: digests, firstBlob: blobs[0], key: key) }
 
     /// Nil when the image has no such part.
     func part(_ digest: Digest, size: UInt64) -> PeerPart? {
-        digests.firstIndex(of: digest).map {
-            PeerPart(kind: .part, id: first, number: $0, count: 1, key: key, digest: digest, size: size)
-        }
-    }
-}
-
-extension PartRequest {
-    /// The place in `digests` of the part that the request names; nil when the name is not valid between these two
-    /// nodes.
-    func number(among digests: [Digest?], key: ManifestKey?, asker: NodeName, supplier: NodeName) -> Int? {
-        guard key != nil else {
-            // A public name is the digest, and says by itself which part it is.
-            let digest = Digest(rawBytes: part.rawBytes)
-            return digest.flatMap { digests.firstIndex(of: $0) }
-        }
-        guard let at, digests.indices.contains(at), let digest = digests[at],
-            WireID.name(of: digest, key: key, asker: asker, supplier: supplier) == part
-        else { return nil }
-        return at
+        digests.firstIndex(of: digest).map { parts.part($0, limit: size) }
     }
 }

@@ -1,7 +1,5 @@
 import ChunkCore
 import Gossip
-import Integrity
-import LinuxSystem
 
 /// The documents of an image's metadata that a node announces, by their numbers on the wire.
 package enum MetadataDocument: Int, Sendable, CaseIterable {
@@ -23,17 +21,12 @@ package enum MetadataDocument: Int, Sendable, CaseIterable {
 ///
 /// The content index treats it as a blob whose chunks are the documents.
 struct SharedMetadata {
-    /// Opens a document; nil when it is not here.
-    typealias Supplier = @Sendable (_ number: Int) async -> File?
-
     /// Every release divides the record into this many chunks.
     static let chunkCount: Int = 4
 
     /// The manifest's digest, or the name of a layer's key.
     let manifest: Digest
-    let key: ManifestKey
-    let id: WireID
-    let supplier: Supplier
+    let provider: MetadataProvider
     /// The documents that are here, and the time until which each is valid.
     var present: [MetadataDocument: Duration] = [:]
     /// The documents that this node is getting, and the time until which peers may wait for each.
@@ -45,12 +38,9 @@ struct SharedMetadata {
     /// The time until which it is shared even if the image is not on this node.
     var keptUntil: Duration = .zero
     /// Whether trackers name other nodes without being asked. A node has too many layers for that.
-    var seeksPeers: Bool = true
+    let seeksPeers: Bool
 
-    init(_ manifest: Digest, key: ManifestKey, supplier: @escaping Supplier) {
-        (self.manifest, self.key, self.supplier) = (manifest, key, supplier)
-        id = WireID.metadata(manifest, key: key)
-    }
+    var id: WireID { provider.parts.id }
 
     /// Never complete, so that it does not count among a node's complete blobs, which scripts wait for.
     var record: ContentRecord {
@@ -58,12 +48,6 @@ struct SharedMetadata {
         return bits == 0
             ? ContentRecord(.registered)
             : ContentRecord(.partial, coverage: Coverage(residency: [bits], chunkCount: Self.chunkCount))
-    }
-
-    func digest(of number: Int) -> Digest { WireID.document(UInt32(clamping: number), of: manifest) }
-
-    func name(of number: Int, asker: NodeName, supplier: NodeName) -> WireID {
-        WireID.name(of: digest(of: number), key: key, asker: asker, supplier: supplier)
     }
 
     func isComing(_ number: Int, now: Duration) -> Bool {

@@ -14,8 +14,15 @@ package protocol PartProvider: Sendable {
     ///   - mayFetch: the rendezvous names this node, so it should fetch a missing part if it can.
     ///   - wait: limit of the wait for a part that is being fetched.
     func read(_ number: Int, mayFetch: Bool, wait: Duration) async -> PartAnswer
+    /// Whether the owner is getting a part for which `read` does not wait. The table waits then, and the owner calls
+    /// `PartTable.wake` when it has the part or gives up.
+    func expects(_ number: Int) -> Bool
     /// Verifies or withdraws a part that a peer found corrupt.
     func handleComplaint(about number: Int, from peer: NodeName) async
+}
+
+extension PartProvider {
+    package func expects(_ number: Int) -> Bool { false }
 }
 
 extension PartProvider where Self: AnyObject {
@@ -58,20 +65,11 @@ package struct PartResidency: Sendable, Equatable {
     }
 }
 
-/// The answer to a peer's request for a blob.
+/// A provider's answer to a peer's request for a part.
 package enum PartAnswer: Sendable {
-    /// The blob is here, from `offset` on in the file. `ended` is called when it was sent, or was not.
+    /// The part is here, from `offset` on in the file. `ended` is called when it was sent, or was not.
     case here(File, from: UInt64 = 0, ended: @Sendable (_ isSent: Bool) -> Void)
     /// This node is fetching it.
     case coming
     case absent
-
-    func response(size: UInt64) -> ChunkAnswer {
-        switch self {
-        case .here(let file, let offset, let ended):
-            .found([ChunkBytes(file: file, range: offset..<offset + size)], residency: nil, ended: ended)
-        case .coming: .busy(retryAfter: .zero, suppliers: [])
-        case .absent: .absent(nil)
-        }
-    }
 }

@@ -4,17 +4,25 @@ import Integrity
 import OCISpec
 import PeerNetwork
 
-/// The numbered blobs or pieces that peers find under one wire ID. A value.
+/// The numbered blobs, pieces or documents that peers find under one wire ID. A value.
 ///
 /// The content index treats a set like a blob of chunks. So one record says which parts a node has, and the
 /// rendezvous names another node for each of them.
 package struct PartSet: Sendable {
-    enum Kind { case imageBlobs, layerPieces, filePieces }
+    enum Kind {
+        case imageBlobs, layerPieces, filePieces, nativeParts, documents
+
+        /// Whether each part is a whole file, and the set's owner announces it instead of `PartTable`.
+        var isMetadata: Bool { self == .nativeParts || self == .documents }
+    }
 
     private enum Contents {
-        case listed([Descriptor], digests: [Digest?])
+        /// A nil digest is an unused number. Metadata has no sizes.
+        case listed([Digest?], sizes: [UInt64]?)
         /// One blob can have too many pieces to list.
         case pieces(layer: Digest, size: UInt64)
+        /// Any number may be requested.
+        case documents(of: Digest)
     }
 
     /// Number of fetch trees per file. Only their roots contact the origin, which bounds the requests that count
@@ -36,20 +44,17 @@ package struct PartSet: Sendable {
         id = .partSet(manifest, key: key)
         self.key = key
         kind = .imageBlobs
-        contents = .listed(blobs, digests: blobs.map(\.digest))
+        contents = .listed(blobs.map(\.digest), sizes: blobs.map(\.size))
     }
 
     /// The pieces of all layers of an image. Only releases up to 0.4.0 request these.
     package init(_ manifest: Digest, _ pieces: LayerPieces, key: ManifestKey?) {
-        let descriptors: [Descriptor] = pieces.all.map { layer, number in
-            Descriptor(
-                mediaType: "", digest: WireID.piece(UInt32(number), of: layer.digest),
-                size: UInt64(LayerPieces.range(of: number, in: layer.size).count))
-        }
         id = .layers(manifest, key: key)
         self.key = key
         kind = .layerPieces
-        contents = .listed(descriptors, digests: descriptors.map(\.digest))
+        contents = .listed(
+            pieces.all.map { WireID.piece(UInt32($0.number), of: $0.layer.digest) },
+            sizes: pieces.all.map { UInt64(LayerPieces.range(of: $0.number, in: $0.layer.size).count) })
     }
 
     /// The pieces of a compressed blob under its key.
@@ -68,35 +73,73 @@ package struct PartSet: Sendable {
         contents = .pieces(layer: layer, size: size)
     }
 
+    /// The parts of a native image. They are requested under the ID of its first blob, which other images may have too.
+    init(nativeParts digests: [Digest?], firstBlob: WireID, key: ManifestKey?) {
+        id = firstBlob
+        self.key = key
+        kind = .nativeParts
+        contents = .listed(digests, sizes: nil)
+    }
+
+    /// - Parameter name: the manifest's digest, or the name of a layer's key.
+    init(documentsOf name: Digest, key: ManifestKey) {
+        id = .metadata(name, key: key)
+        self.key = key
+        kind = .documents
+        contents = .documents(of: name)
+    }
+
+    /// The number of chunks that stand for the set in the content index.
     package var count: Int {
         switch contents {
-        case .listed(let parts, _): parts.count
+        case .listed(let digests, _): kind == .nativeParts ? 1 : digests.count
         case .pieces(_, let size): LayerPieces.count(in: size)
+        case .documents: SharedMetadata.chunkCount
         }
     }
 
-    package func part(_ number: Int) -> PeerPart {
-        switch contents {
-        case .listed(let parts, _):
-            PeerPart(
-                kind: .piece, id: id, number: number, count: count, key: key,
-                digest: parts[number].digest, size: parts[number].size)
-        case .pieces(let layer, let size):
-            PeerPart(
-                kind: .piece, id: id, number: number, count: count, key: key,
-                digest: WireID.piece(UInt32(number), of: layer),
-                size: UInt64(LayerPieces.range(of: number, in: size).count),
-                tree: kind == .filePieces ? UInt64(number % Self.treesPerFile) : tree,
-                timeLimit: kind == .filePieces ? Self.filePieceTime : nil)
-        }
+    /// - Parameter limit: the size of metadata, or its limit. The set knows the size of any other part.
+    package func part(_ number: Int, limit: UInt64 = 0) -> PeerPart {
+        guard let digest = digest(of: number) else { preconditionFailure("part \(number) has no digest") }
+        return PeerPart(
+            kind: kind == .nativeParts ? .part : kind == .documents ? .document : .piece, id: id, number: number,
+            count: count, key: key, digest: digest, size: size(of: number) ?? limit,
+            tree: kind == .filePieces ? UInt64(number % Self.treesPerFile) : tree,
+            timeLimit: kind == .filePieces ? Self.filePieceTime : nil)
     }
 
-    /// The part that a request names; nil if the name is not valid between these two nodes.
+    /// The part that a request names; nil if the name is not valid between these two nodes. This is the access check of
+    /// every request and complaint.
     func number(in asked: PartRequest, asker: NodeName, supplier: NodeName) -> Int? {
-        if case .listed(_, let digests) = contents {
-            return asked.number(among: digests, key: key, asker: asker, supplier: supplier)
+        if key == nil, case .listed(let digests, _) = contents {
+            // A public name is the digest, and says by itself which part it is.
+            return digests.firstIndex { $0.map { WireID($0) } == asked.part }
         }
-        guard let piece = asked.at, (0..<count).contains(piece) else { return nil }
-        return part(piece).request(asker: asker, supplier: supplier).part == asked.part ? piece : nil
+        guard let number = asked.at, numbers.contains(number), let digest = digest(of: number) else { return nil }
+        return WireID.name(of: digest, key: key, asker: asker, supplier: supplier) == asked.part ? number : nil
+    }
+
+    private var numbers: Range<Int> {
+        switch contents {
+        case .listed(let digests, _): digests.indices
+        case .pieces: 0..<count
+        case .documents: 0..<Int.max
+        }
+    }
+
+    private func digest(of number: Int) -> Digest? {
+        switch contents {
+        case .listed(let digests, _): digests[number]
+        case .pieces(let layer, _): WireID.piece(UInt32(number), of: layer)
+        case .documents(let name): WireID.document(UInt32(clamping: number), of: name)
+        }
+    }
+
+    private func size(of number: Int) -> UInt64? {
+        switch contents {
+        case .listed(_, let sizes): sizes?[number]
+        case .pieces(_, let size): UInt64(LayerPieces.range(of: number, in: size).count)
+        case .documents: nil
+        }
     }
 }

@@ -1,11 +1,12 @@
 import ChunkCore
 import Gossip
+import LinuxSystem
 import Logging
 import PeerNetwork
 import Synchronization
 
-/// The blobs and pieces that peers may request, by wire ID. It announces them, checks each request's access, and passes
-/// it to a provider: docs/internals/architecture.md, "What peers may request". Thread-safe.
+/// The blobs, pieces and metadata that peers may request, by wire ID. It checks each request's access, passes it to a
+/// provider, and announces all but metadata: docs/internals/architecture.md, "What peers may request". Thread-safe.
 package final class PartTable: Sendable {
     struct Entry {
         let parts: PartSet
@@ -22,10 +23,12 @@ package final class PartTable: Sendable {
     let entries: Mutex<[WireID: Entry]> = Mutex([:])
     private let view: ClusterView
     private let trackers: Trackers
+    let waiting: WaitingRoom
 
-    init(_ view: ClusterView, trackers: Trackers) {
+    init(_ view: ClusterView, trackers: Trackers, waiting: WaitingRoom) {
         self.view = view
         self.trackers = trackers
+        self.waiting = waiting
     }
 
     // MARK: - Providers
@@ -64,7 +67,11 @@ package final class PartTable: Sendable {
             entries[id]?.providers.removeAll { $0.owner === owner }
             refresh(id, &entries)
         }
+        wake(id)
     }
+
+    /// Repeats the requests that wait for a part under this ID. Call it after a change of what a provider `expects`.
+    func wake(_ id: WireID) { waiting.wake(.parts(id)) }
 
     private func insert(_ provider: any PartProvider, _ entries: inout [WireID: Entry]) {
         let parts: PartSet = provider.parts
@@ -78,7 +85,7 @@ package final class PartTable: Sendable {
     func publishChanges() -> Set<WireID> {
         entries.withLock { entries in
             Set(
-                Array(entries.keys).filter { id in
+                entries.compactMap { $0.value.parts.kind.isMetadata ? nil : $0.key }.filter { id in
                     refresh(id, &entries)
                     return entries[id]?.isFetching == true
                 })
@@ -91,6 +98,10 @@ package final class PartTable: Sendable {
     /// Drops the providers that have ended, and announces what the best of the others has.
     private func refresh(_ id: WireID, _ entries: inout [WireID: Entry], isRequested: Bool = false) {
         guard var entry: Entry = entries[id] else { return }
+        guard !entry.parts.kind.isMetadata else {
+            if entry.providers.isEmpty { entries[id] = nil }
+            return
+        }
         var all = entry.providers.map { (provider: $0, residency: $0.residency) }
         let best = all.lazy.filter { $0.residency.state != .lazy }.max { $0.residency.state < $1.residency.state }
         let residency: PartResidency = best?.residency ?? PartResidency(.gone)
@@ -128,57 +139,88 @@ package final class PartTable: Sendable {
 
     // MARK: - For peers
 
-    /// Asks the stored copies, and then the most advanced download. Nil if nothing is shared under the request's ID.
-    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer? {
-        guard let providers = entries.withLock({ $0[request.blob]?.providers }) else { return nil }
-        var stored: [any PartProvider] = []
-        var download: [any PartProvider] = []
-        var best: PartResidency.State = .gone
-        for provider in providers {
-            let state: PartResidency.State = provider.residency.state
-            if state.isStoredCopy {
-                stored.append(provider)
-            } else if state > best {
-                best = state
-                download = [provider]
-            }
-        }
-        for provider in stored + download {
-            if let answer = await answer(request, for: peer, from: provider) { return answer }
-        }
-        return .absent(nil)
-    }
+    /// A provider from which a peer may request a part.
+    private typealias Match = (provider: any PartProvider, number: Int)
 
-    private func answer(_ request: PartRequest, for peer: NodeName, from provider: any PartProvider) async
-        -> ChunkAnswer?
-    {
-        let parts: PartSet = provider.parts
-        guard let number = parts.number(in: request, asker: peer, supplier: view.own) else { return nil }
-        let part: PeerPart = parts.part(number)
-        // As with chunks, only nodes below may ask, so that nodes never wait for each other in a circle.
-        let mayFetch: Bool =
-            request.fetch && ContentIndex.mayAsk(peer, view.own, parts.id, segment: part.tree ?? UInt64(number))
-        let wait: Duration = min(request.wait, PeerProtocol.maxWait)
-        // A stored copy that is still being verified is worth another request.
-        let isStored: Bool = provider.residency.state.isStoredCopy
-        let answer: PartAnswer = await provider.read(number, mayFetch: mayFetch, wait: wait)
-        switch answer {
-        case .absent: return nil
-        case .coming where !mayFetch && wait == .zero && parts.kind != .filePieces && !isStored: return nil
-        case .here, .coming: return answer.response(size: part.size)
+    /// Asks the stored copies, and then the most advanced download. A request waits for a part that is on its way, up to
+    /// its own limit, and is then told to come again.
+    func answer(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
+        var wait: Duration = min(request.wait, PeerProtocol.maxWait)
+        let deadline: Duration = view.now + wait
+        func isExpected(_ match: Match) -> Bool { match.provider.expects(match.number) }
+        while true {
+            let found: [Match] = matches(request, peer)
+            // This precedes the reads, since the part may arrive in between.
+            let expected: Match? = request.wait > .zero ? found.first(where: isExpected) : nil
+            for match in Self.inOrder(found) {
+                if let answer = await read(match, request, for: peer, wait: wait) { return answer }
+            }
+            guard let expected else { return .absent(nil) }
+            guard view.now < deadline, !Task.isCancelled else {
+                // Nodes ask each peer only once for a native image's part.
+                return expected.provider.parts.kind == .nativeParts
+                    ? .absent(nil) : .busy(retryAfter: .zero, suppliers: [])
+            }
+            let hasWaited: Bool = await waiting.wait(for: .parts(request.blob), atMost: deadline - view.now) {
+                matches(request, peer).contains(where: isExpected)
+            }
+            guard hasWaited else { return .busy(retryAfter: WaitingRoom.overloadPause, suppliers: []) }
+            wait = max(.zero, deadline - view.now)
         }
     }
 
     /// Handles a complaint, if it is about a part that the peer may request.
     func check(_ complaint: PeerComplaint, from peer: NodeName) async {
-        for provider in entries.withLock({ $0[complaint.blob]?.providers }) ?? [] {
-            guard let number = provider.parts.number(in: PartRequest(complaint), asker: peer, supplier: view.own) else {
-                continue
-            }
-            if provider.parts.kind != .filePieces {
+        for (provider, number) in matches(PartRequest(complaint), peer) {
+            if [.imageBlobs, .layerPieces].contains(provider.parts.kind) {
                 view.logger.warning("a peer reported a corrupt layer", metadata: ["peer": "\(peer)"])
             }
             await provider.handleComplaint(about: number, from: peer)
+        }
+    }
+
+    private func matches(_ request: PartRequest, _ peer: NodeName) -> [Match] {
+        let own: NodeName = view.own
+        return (entries.withLock { $0[request.blob]?.providers } ?? []).compactMap { provider in
+            provider.parts.number(in: request, asker: peer, supplier: own).map { (provider, $0) }
+        }
+    }
+
+    private static func inOrder(_ matches: [Match]) -> [Match] {
+        var stored: [Match] = []
+        var download: [Match] = []
+        var best: PartResidency.State = .gone
+        for match in matches {
+            let state: PartResidency.State = match.provider.residency.state
+            if state.isStoredCopy {
+                stored.append(match)
+            } else if state > best {
+                best = state
+                download = [match]
+            }
+        }
+        return stored + download
+    }
+
+    /// Nil if the next provider should be asked.
+    private func read(_ match: Match, _ request: PartRequest, for peer: NodeName, wait: Duration) async -> ChunkAnswer?
+    {
+        let (provider, number): Match = match
+        let parts: PartSet = provider.parts
+        let part: PeerPart = parts.part(number)
+        // As with chunks, only nodes below may ask, so that nodes never wait for each other in a circle.
+        let mayFetch: Bool =
+            request.fetch && ContentIndex.mayAsk(peer, view.own, parts.id, segment: part.tree ?? UInt64(number))
+        // A stored copy that is still being verified is worth another request.
+        let isStored: Bool = provider.residency.state.isStoredCopy
+        switch await provider.read(number, mayFetch: mayFetch, wait: wait) {
+        case .absent: return nil
+        case .coming where !mayFetch && wait == .zero && parts.kind != .filePieces && !isStored: return nil
+        case .coming: return .busy(retryAfter: .zero, suppliers: [])
+        case .here(let file, let offset, let ended):
+            let size: UInt64 = parts.kind.isMetadata ? (try? file.size()) ?? 0 : part.size
+            if parts.kind.isMetadata, size == 0 { return nil }
+            return .found([ChunkBytes(file: file, range: offset..<offset + size)], residency: nil, ended: ended)
         }
     }
 }

@@ -17,7 +17,7 @@ func withPeerTimeout<Value: Sendable>(
     try await withTimeout(time, throwing: PeerError(.timeout, "\(peer): the response did not arrive in time"), body)
 }
 
-/// A native image's metadata, a blob of the mirror, or a piece of a layer or file, as peers know it. A value.
+/// A native image's part, a document, or a piece of a layer or file, as peers know it. A value.
 package struct PeerPart: Sendable {
     let kind: PeerSearch.Kind
     /// It is object `number` of the `count` that the content index tracks under `id`.
@@ -25,8 +25,9 @@ package struct PeerPart: Sendable {
     let number: Int
     let count: Int
     let key: ManifestKey?
-    /// That of a piece says which piece it is, and nothing of its bytes.
+    /// That of a piece or document says which one it is, and nothing of its bytes.
     let digest: Digest
+    /// That of a document is a limit.
     let size: UInt64
     /// The fetch tree, if it has none of its own.
     var tree: UInt64?
@@ -131,14 +132,7 @@ package final class PeerTransfers: Sendable {
         let result: ChunkFetchResult
         do {
             result = try await withPeerTimeout(time, peer.name) { [self] in
-                var request: PartRequest = part.request(
-                    asker: view.own, supplier: peer.name, isBackground: isBackground)
-                (request.fetch, request.wait) = (asked.fetch, asked.wait)
-                // A parent asks its children before it responds. If both kinds of request shared their connections, two
-                // nodes could each wait for a request that is queued behind their own.
-                return try await (part.kind.isRelayed ? client : urgentClient).fetch(
-                    request, from: peer, size: part.size, priority: asked.fetch ? .prefetch : .onDemand
-                ) {
+                try await request(part, from: peer, fetch: asked.fetch, wait: asked.wait, isBackground: isBackground) {
                     isArriving.store(true, ordering: .relaxed)
                     return writer.write($0, to: file)
                 }
@@ -166,6 +160,19 @@ package final class PeerTransfers: Sendable {
         // A node verifies metadata itself before each response.
         if part.kind.isRelayed { complain(about: [part], to: peer.name) }
         return .answered
+    }
+
+    /// Sends the request for a part, and passes the bytes of the response to `sink`.
+    func request(
+        _ part: PeerPart, from peer: PeerEndpoint, fetch: Bool = false, wait: Duration, isBackground: Bool = false,
+        sink: @escaping @Sendable (UnsafeRawBufferPointer) -> SinkDecision
+    ) async throws(PeerError) -> ChunkFetchResult {
+        var request: PartRequest = part.request(asker: view.own, supplier: peer.name, isBackground: isBackground)
+        (request.fetch, request.wait) = (fetch, wait)
+        // A parent asks its children before it responds. If both kinds of request shared their connections, two nodes
+        // could each wait for a request that is queued behind their own.
+        return try await (part.kind.isRelayed ? client : urgentClient).fetch(
+            request, from: peer, size: part.size, priority: fetch ? .prefetch : .onDemand, sink: sink)
     }
 
     /// A piece also times out on a fast link, if the peer stops or has many to send.

@@ -9,7 +9,7 @@ import PeerNetwork
 import Synchronization
 import Telemetry
 
-/// Answers peers: serves chunks, routes requests for parts to their owners, and checks complaints. Thread-safe.
+/// Answers peers: serves chunks, passes requests for parts to `PartTable`, and checks complaints. Thread-safe.
 final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     /// Bytes given to each peer since the start.
     let given: Mutex<[NodeName: PeerBytes]> = Mutex([:])
@@ -17,7 +17,6 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     private let blobs: SharedBlobs
     private let waiting: WaitingRoom
     private let images: ImageSharing
-    private let metadata: MetadataSharing
     private let partTable: PartTable
     private let complaints: ChunkComplaints
     private let dependencies: ClusterNode.Dependencies
@@ -27,12 +26,11 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     private struct WeakReporter { weak var value: NodeReporter? }
 
     init(
-        _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing, metadata: MetadataSharing,
+        _ view: ClusterView, blobs: SharedBlobs, waiting: WaitingRoom, images: ImageSharing,
         partTable: PartTable, complaints: ChunkComplaints, dependencies: ClusterNode.Dependencies
     ) {
         (self.view, self.blobs, self.waiting, self.dependencies) = (view, blobs, waiting, dependencies)
         self.images = images
-        self.metadata = metadata
         self.partTable = partTable
         self.complaints = complaints
     }
@@ -70,10 +68,9 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
     func part(_ request: PartRequest, for peer: NodeName) async -> ChunkAnswer {
         var isLeaving: Bool { blobs.table.withLock { $0.isLeaving } }
         guard !isLeaving else { return .refused(.leaving) }
-        if let answer = await partTable.answer(request, for: peer) { return answer }
-        if let answer = await metadata.answer(request, for: peer) { return answer }
-        let answer: ChunkAnswer = await images.answer(request, for: peer)
-        return isLeaving ? .refused(.leaving) : answer
+        let answer: ChunkAnswer = await partTable.answer(request, for: peer)
+        if case .absent = answer, isLeaving { return .refused(.leaving) }
+        return answer
     }
 
     /// A node asks this when it is ready to take part in the blob's download (`Introductions`).

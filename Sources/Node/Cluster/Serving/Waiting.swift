@@ -8,8 +8,8 @@ struct Waiting {
     /// The awaited chunk or part.
     enum Goal: Hashable {
         case chunk(BlobKey, Int)
-        /// A part of an image.
-        case part(Digest)
+        /// Any part under this ID.
+        case parts(WireID)
     }
 
     struct Waiter {
@@ -21,7 +21,7 @@ struct Waiting {
     static let maxWaiters = 4096
 
     private var waiters: [Goal: [Waiter]] = [:]
-    private var count = 0
+    private(set) var count = 0
     private var next: UInt64 = 1
 
     /// Adds a waiter and returns its number. Nil when there are too many.
@@ -62,7 +62,7 @@ final class WaitingRoom: Sendable {
     /// Time after which a request has to come again when too many are waiting.
     static let overloadPause: Duration = .seconds(1)
 
-    private let waiting: Mutex<Waiting> = Mutex(Waiting())
+    let waiting: Mutex<Waiting> = Mutex(Waiting())
 
     /// Waits until the goal was reached or given up, or the time is over. Does not wait if `isWorthIt` is false.
     /// Returns false when too many requests are waiting already. Repeating the request at once does not help then.
