@@ -14,8 +14,6 @@ package struct SharedFile: Sendable {
         parts = PartSet(file: layer, size: content.size, key: key)
     }
 
-    package var pieceCount: Int { parts.count }
-
     package func range(of piece: Int) -> Range<UInt64> { LayerPieces.range(of: piece, in: content.size) }
 
     func chunks(of piece: Int) -> ClosedRange<Int> {

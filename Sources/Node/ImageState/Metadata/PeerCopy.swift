@@ -17,13 +17,10 @@ package struct LayerDocument: Codable, Sendable {
     /// An indexer's attestation of these headers and chunks; nil if the node has none.
     package var attestation: String?
 
-    package init(
-        headers: Descriptor, chunks: Descriptor? = nil, checkpoints: Descriptor? = nil, attestation: String? = nil
-    ) {
+    package init(headers: Descriptor, chunks: Descriptor? = nil, checkpoints: Descriptor? = nil) {
         self.headers = headers
         self.chunks = chunks
         self.checkpoints = checkpoints
-        self.attestation = attestation
     }
 
     package var signed: LazyIndex.Layer? {
