@@ -80,7 +80,7 @@ extension Membership {
         record.boot != own.boot || record.incarnation >= own.incarnation && record != own
     }
 
-    mutating func changeOwn(address: String, zone: String, version: String, now: Duration) {
+    mutating func changeOwn(address: String, zone: String, version: String) {
         guard !hasLeft, address != own.address || zone != own.zone || version != own.version else { return }
         let floor = max(own.incarnation, pendingRecord?.incarnation ?? 0, mustExceed ?? 0)
         mustExceed = nil

@@ -126,7 +126,7 @@ extension Membership {
     }
 
     /// Notes that the peer cannot be reached at all. Other members are asked for help without further waiting.
-    mutating func noteUnreachable(_ name: NodeName, now: Duration) {
+    mutating func noteUnreachable(_ name: NodeName) {
         if let probe, probe.name == name, !probe.askedForHelp { askForHelp() }
     }
 

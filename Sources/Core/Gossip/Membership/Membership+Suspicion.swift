@@ -67,7 +67,6 @@ extension Membership {
             accusers: [accuser], isSaidDead: saidDead)
         suspicions[slot] = suspicion
         nextSuspicion = min(nextSuspicion, suspicion.deadline)
-        statistics.suspicions += 1
         table.set(slot, .suspect, now: now)
         broadcast(slot, now: now)
         emitChange(slot)
@@ -98,7 +97,6 @@ extension Membership {
                 continue
             }
             suspicions[slot] = nil
-            statistics.deaths += 1
             table.set(slot, .dead, now: now)
             partners.removeAll { $0 == slot }
             broadcast(slot, now: now)

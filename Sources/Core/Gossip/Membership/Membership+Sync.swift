@@ -11,7 +11,6 @@ extension Membership {
         nextSync = now + jittered(configuration.syncInterval)
         replaceOnePartner()
         guard let slot = randomMember() else { return }
-        statistics.syncs += 1
         awaitedSyncs = 1
         send(.syncDigest(root: table.root), to: slot)
     }
@@ -43,7 +42,6 @@ extension Membership {
         awaitedSyncs -= 1
         let differing = theirs.indices.filter { theirs[$0] != table.buckets[$0] }
         guard !differing.isEmpty else { return }
-        statistics.syncsDifferent += 1
         var sizes = [Int](repeating: 0, count: MembershipLimits.bucketCount)
         for case let entry? in table.slots { sizes[StableHash.bucket(entry.record.nameHash)] += 1 }
         // The list starts at a random bucket, so that several exchanges at once cover different parts.

@@ -55,11 +55,7 @@ package struct Membership: Sendable {
     package struct Statistics: Equatable, Sendable {
         package var probes = 0
         package var probesFailed = 0
-        package var suspicions = 0
-        package var deaths = 0
         package var refutations = 0
-        package var syncs = 0
-        package var syncsDifferent = 0
         /// Records refused because the table is full of living members.
         package var refusedFull = 0
         /// Frames cut or messages ignored because they break a rule of the protocol.
@@ -158,10 +154,10 @@ package struct Membership: Sendable {
         switch event {
         case .seeds(let addresses): setSeeds(addresses, now: now)
         case .received(let frame, let from): receive(frame, from: from, now: now)
-        case .unreachable(let name): noteUnreachable(name, now: now)
+        case .unreachable(let name): noteUnreachable(name)
         case .signed(let record): adopt(record, now: now)
         case .update(let address, let zone, let version):
-            changeOwn(address: address, zone: zone, version: version, now: now)
+            changeOwn(address: address, zone: zone, version: version)
         case .certificateChanged: signAnew(now: now)
         case .leave: leave(now: now)
         case .tick: break
