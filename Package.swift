@@ -243,7 +243,13 @@ let package = Package(
                 "FetchScheduling", "Fetching", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec",
                 "RegistryClient", "Telemetry", logging,
             ]),
-        ours("LayerPulls", ["AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads", "FairShare", "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging]),
+        ours(
+            "LayerPulls",
+            [
+                "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
+                "FairShare", "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "ImageState", "Integrity",
+                "LazyIndex", "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
+            ]),
         ours(
             "Prefetching",
             [
@@ -404,10 +410,10 @@ let package = Package(
         tests(
             "ClusterTests",
             [
-                "Agent", "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "ControlAPI", "Downloads",
-                "FetchScheduling", "Fetching", "Gossip", "ImageFormat", "Images", "Integrity", "LayerPulls",
-                "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork", "PeerTestSupport", "PullTestSupport",
-                "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
+                "Agent", "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "Downloads", "FetchScheduling", "Fetching", "Gossip", "ImageFormat", "Images", "Integrity",
+                "LayerPulls", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork", "PeerTestSupport",
+                "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", "Zstandard", logging,
             ]),
         tests("ConcurrencyTests", ["Concurrency", "LinuxSystem", "TestSupport"]),
         tests("ContainerdTests", ["Containerd"]),
