@@ -78,6 +78,8 @@ final class FakeGate: Sendable {
         var hello = 0
         var ports: [File] = []
         var indexerAuthorities: UInt64 = 0
+        /// The list of the withheld images. Nil for a gate without markers.
+        var withheld: File?
     }
 
     let path: String
@@ -121,6 +123,15 @@ final class FakeGate: Sendable {
     /// Reservations of the agent's ports.
     var keptPorts: [File] { state.withLock { $0.ports } }
     func setIndexerAuthorities(_ count: UInt64) { state.update { $0.indexerAuthorities = count } }
+    /// Makes it a gate that remembers and reports the withheld images.
+    func keepMarkers() throws {
+        let none: File = try File.memory(name: "withheld")
+        state.update { $0.withheld = none }
+    }
+    func withholds(_ image: Digest) throws -> Bool {
+        let list: [UInt8] = try state.withLock { $0.withheld }?.contents(limit: 1 << 20) ?? []
+        return list.split(separator: 0x0A).contains(Array(image.hex.utf8)[...])
+    }
     func failWrites(_ errno: UInt32?) { state.update { $0.writeErrno = errno } }
 
     /// From now on answers to `list` are made at once, but sent with `releaseLists`.
@@ -272,6 +283,11 @@ final class FakeGate: Sendable {
                     try? socket.send(GateProtocol.encode(Self.refusal(0, "").0, number: number), descriptors: [file])
                     continue
                 }
+                if request == .keepImages, message.descriptors.isEmpty, let list = self.state.withLock({ $0.withheld })
+                {
+                    try? socket.send(GateProtocol.encode(Self.refusal(0, "").0, number: number), descriptors: [list])
+                    continue
+                }
                 let frames = self.answer(request, message.descriptors).map {
                     GateProtocol.encode($0.0, number: $0.isReply ? number : 0)
                 }
@@ -338,7 +354,11 @@ final class FakeGate: Sendable {
                     }
                 }
                 return [(.blocked(waits), true)]
-            case .extendDeadline, .keepImages, .findReads: return [Self.refusal(0, "")]
+            case .keepImages where files.isEmpty: return [Self.refusal(EINVAL, "an earlier chunkgate")]
+            case .keepImages:
+                if state.withheld != nil { state.withheld = files.last }
+                return [Self.refusal(0, "")]
+            case .extendDeadline, .findReads: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]

@@ -137,12 +137,24 @@ def check_withheld(holder):
     same("a private image by the gate's list", try_pull(holder, "private-held-native"), None)
     same("a public image beside it", bool(try_pull(holder, "held-native")), True)
     holder.stop()
-    path = holder.work / "state/gate/withheld"
-    withheld = sorted(path.read_text().split())
-    path.unlink()
-    holder.start()
-    until("the agent's list", path.read_text)
-    same("the images that the agent withholds", sorted(path.read_text().split()), withheld)
+    gate = holder.work / "state/gate"
+    withheld = sorted((gate / "withheld").read_text().split())
+    run("cp", "-a", holder.work / "state/agent/withheld.json", gate / "withheld", holder.work)
+
+    def marked():
+        return sorted(path.parent.name for path in gate.glob("images/*/withheld"))
+
+    # Either list is enough for the migration.
+    for kept, lost in (("gate/withheld", "agent/withheld.json"), ("agent/withheld.json", "gate/withheld")):
+        for path in (holder.work / "state" / lost, *gate.glob("images/*/withheld")):
+            path.unlink()
+        run("cp", "-a", holder.work / kept.partition("/")[2], holder.work / "state" / kept)
+        holder.start()
+        until(f"the markers from {kept}", lambda: marked() == withheld and "see" in (gate / "withheld").read_text())
+        holder.stop()
+    holder.start(with_agent=False)
+    same("a private image by its marker", try_pull(holder, "private-held-native"), None)
+    same("a public image without one", bool(try_pull(holder, "held-native")), True)
 
 
 def check_share(holder, trees):

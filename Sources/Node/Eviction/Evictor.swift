@@ -119,7 +119,7 @@ package struct Evictor {
                     .notFound, "the catalogue does not have image \(digest): mount it by its reference first")
             }
         }
-        if isPinned { table.retained.remove(digest) }
+        if isPinned { table.claim(digest) }
         await kept.tell()
         dependencies.logger.info(
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
@@ -163,6 +163,7 @@ package struct Evictor {
         dependencies.cluster?.images.part(digest, alone: alone)
         table.states[digest] = nil
         table.retained.remove(digest)
+        table.withheld.remove(digest)
         await recorder.attempt { try await $0.remove(digest) }
         await removeFiles(of: digest, keys)
     }

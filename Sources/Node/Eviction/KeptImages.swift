@@ -4,7 +4,6 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
-import Foundation
 import Glibc
 import ImageState
 import LinuxSystem
@@ -13,8 +12,6 @@ import LinuxSystem
 /// process is away. It also learns which private images are only retained, so that no pull gets one unchecked.
 @ImageActor
 package final class KeptImages {
-    private enum List: String { case withheld, doubtful }
-
     private let dependencies: ImageDependencies
     private let table: ImageTable
     private let locks: ImageLocks
@@ -24,9 +21,11 @@ package final class KeptImages {
     private var lastCall: Task<Void, Never>?
     /// The images that the gate has confirmed to withhold.
     private var confirmed: Set<Digest> = []
-    /// The lists on the disk, for the next agent, which may be no holder. A damaged one has no entry.
-    private var saved: [List: Set<Digest>] = [:]
-    private var directory: String?
+    /// Whether the gate's markers were read. A list that is sent before would remove them.
+    private var knowsMarkers: Bool = false
+    private var released: ReleasedWithheldList?
+    /// What that list has on the disk, if this agent has written it or has read images from it.
+    private var saved: ReleasedWithheldList.Contents?
 
     package nonisolated init(
         _ dependencies: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks, _ preheat: PreheatHolds
@@ -36,47 +35,37 @@ package final class KeptImages {
 
     /// Call it before the gate is connected.
     package func restore(from stateDirectory: String) async {
-        directory = stateDirectory + "/agent"
-        for list in [List.withheld, List.doubtful] {
-            guard let file: String = path(of: list) else { continue }
-            let found: Set<Digest>? = await dependencies.disk.run { KeptImages.load(file) }
-            saved[list] = found
-        }
-        table.retained.formUnion(saved[.withheld] ?? [])
-        table.doubtful = saved[.withheld] == nil ? nil : saved[.doubtful]
+        let list = ReleasedWithheldList(directory: stateDirectory + "/agent")
+        released = list
+        guard let retained: Set<Digest> = await dependencies.disk.run({ list.retained() }) else { return }
+        table.retained.formUnion(retained)
+        saved = .retained(retained)
     }
 
-    private func path(of list: List) -> String? { directory.map { "\($0)/\(list.rawValue).json" } }
-
-    /// Empty if the file is missing; nil if it cannot be read.
-    private nonisolated static func load(_ path: String) -> Set<Digest>? {
-        do {
-            let bytes: [UInt8] = try File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 8 << 20)
-            return try JSONDecoder().decode(Set<Digest>.self, from: Data(bytes))
-        } catch {
-            if (error as? SystemError)?.errno == ENOENT { return [] }
-            ToleratedErrors.note("cannot read the list of withheld images", error)
-            return nil
-        }
+    /// Call it before the gate's images enter the table. Only this agent changes the markers, so they are read once.
+    package func readMarkers(of images: [GateProtocol.ImageInfo]) async throws {
+        guard !knowsMarkers else { return }
+        var withheld: Set<Digest>? = try await dependencies.gate.withheldImages()
+        if withheld == nil, saved != nil { withheld = await dependencies.disk.run { [released] in released?.others() } }
+        table.withheld = withheld ?? Set(images.map(\.manifest))
+        knowsMarkers = true
     }
 
     /// Throws unless a retained image is public, or is withheld even after a crash. Call it before the gate stores it.
     package func withhold(_ image: Digest) async throws(AgentError) {
         await tell()
-        guard isPublic(image) || confirmed.contains(image) && saved[.withheld]?.contains(image) == true else {
+        guard isPublic(image) || confirmed.contains(image) && saved?.withholds(image) == true else {
             throw AgentError(.incomplete, "cannot withhold private image \(image) from this node's pods")
         }
     }
 
     private func isPublic(_ image: Digest) -> Bool { dependencies.cluster?.images.isPublic(image) == true }
 
-    private func save(_ images: Set<Digest>, to list: List) async {
-        guard let file: String = path(of: list), saved[list] != images else { return }
+    private func save(_ contents: ReleasedWithheldList.Contents) async {
+        guard let released, saved != contents else { return }
         await tolerating("cannot save the list of withheld images") { () async throws -> Void in
-            try await dependencies.disk.run {
-                try Directory.replaceFile(file, Array(try JSONEncoder().encode(images)), mode: 0o600)
-            }
-            saved[list] = images
+            try await dependencies.disk.run { try released.save(contents) }
+            saved = contents
         }
     }
 
@@ -94,18 +83,12 @@ package final class KeptImages {
         let pinned: [Digest]? = await tolerating("cannot list pinned images") {
             try await dependencies.catalogue.pinnedImages()
         }
-        guard let pinned, let gate = dependencies.gate.current else { return }
-        // The gate keeps its own lists until its images are known.
-        guard let earlier: Set<Digest> = table.doubtful else { return }
-        let doubtful: Set<Digest> = earlier.subtracting(pinned).filter { !table.isComplete || table.isIdle($0) }
-        table.doubtful = doubtful
+        guard let pinned, let gate = dependencies.gate.current, knowsMarkers else { return }
+        table.withheld = table.withheld.subtracting(pinned).filter { !table.isMounted($0) }
         let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
         let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(table.withShare)
-        let retained: Set<Digest> = table.retained.filter { !isPublic($0) }
         let withheld: Set<Digest> = table.possiblyRetained.filter { !isPublic($0) }
-        await save(doubtful, to: .doubtful)
-        // Until that succeeds, only the damaged file tells the next agent of the doubt.
-        if saved[.withheld] != nil || saved[.doubtful] == doubtful { await save(retained, to: .withheld) }
+        await save(withheld.isSubset(of: table.retained) ? .retained(withheld) : .unknown)
         guard told?.connection != gate.number || told?.images != images || told?.withheld != withheld else { return }
         // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
         do {

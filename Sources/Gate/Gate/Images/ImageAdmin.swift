@@ -74,10 +74,19 @@ final class ImageAdmin: Sendable {
             case .openPull(let digest):
                 try pulls.open(digest, files)
                 outbox.send(.image(reports.state(of: digest)), number: number)
+            case .keepImages where files.isEmpty:
+                let list: [UInt8] = StoreFiles.list(of: try store.withheldImages())
+                let file: File = try attempt("list the withheld images") { () throws(SystemError) in
+                    let file: File = try File.memory(name: "withheld")
+                    try file.writeAll(list, at: 0)
+                    return file
+                }
+                outbox.send(.done(), number: number, file: file)
             case .keepImages:
-                // An outdated list would let the next process remove a pinned image.
-                store.kept.replaceOrDelete(with: try StoreFiles.digests(in: files.first))
-                try store.withheld.replace(with: files.count > 1 ? StoreFiles.digests(in: files[1]) : [])
+                store.kept.replace(with: try StoreFiles.digests(in: files[0]))
+                // A chunkd that knows nothing of withheld images releases none.
+                try store.withheld.replace(
+                    with: files.count > 1 ? StoreFiles.digests(in: files[1]) : store.withheldImages())
                 outbox.send(.done(), number: number)
             case .closeImage(let digest):
                 try mounts.unmount(digest)

@@ -102,8 +102,8 @@ final class PullCoordinator: Sendable {
 
     /// chunksnap then asks chunkd, as for an image that is not here.
     private func refuseWithheld(_ digest: Digest) throws(StoreError) {
-        guard images.store.withheld.mayContain(digest) else { return }
-        throw StoreError(.notFound, "image \(digest) may be only retained", errno: ENOENT)
+        guard images.store.withheld.contains(digest) else { return }
+        throw StoreError(.notFound, "image \(digest) is withheld", errno: ENOENT)
     }
 
     private func requireNative(_ digest: Digest) throws(StoreError) {

@@ -7,6 +7,7 @@ struct ImageStore {
     let records: ImageRecords
     let index: ImageIndex
     let blobs: BlobStore
+    let withheld: WithheldImages
 
     /// Loads an image: its manifest is checked, its blobs are opened. `.notFound` when there is none.
     func image(_ digest: Digest) throws(StoreError) -> StoredImage {
@@ -102,6 +103,7 @@ struct ImageStore {
             let temporary: String = try StoreFiles.stage(path)
             try Directory.create(temporary + "/mnt", mode: 0o755)
             try StoreFiles.writeNew(temporary + "/manifest", bytes)
+            if !bytes.isEmpty { try withheld.markIfNeeded(digest, staged: temporary) }
             return temporary
         }
         try fill(temporary)

@@ -16,8 +16,7 @@ struct Store {
     let pulls: PullStore
     /// The images that stay when containerd removes them. Without a list, chunkd decides on each.
     let kept: ImageList
-    /// The images that containerd gets only after chunkd has checked the pull.
-    let withheld: ImageList
+    let withheld: WithheldImages
 
     init(
         root: String, kept: [String: File], authorities: String = "", needsMarks: Bool = true,
@@ -31,10 +30,10 @@ struct Store {
         trust = LayerTrust(directory, authorities: authorities)
         blobs = BlobStore(directory, trust: trust, live: live, kept: kept, keep: keep)
         layers = LayerStore(directory: directory, trust: trust, blobs: blobs)
-        images = ImageStore(records: records, index: index, blobs: blobs)
+        withheld = WithheldImages(directory)
+        images = ImageStore(records: records, index: index, blobs: blobs, withheld: withheld)
         pulls = PullStore(directory)
         self.kept = ImageList(path: directory.root + "/kept")
-        self.withheld = ImageList(path: directory.root + "/withheld")
     }
 
     /// The number of images that chunkd knows, or more.
@@ -43,6 +42,11 @@ struct Store {
     /// The chain ID, if an image is the file system of one layer.
     func chain(of image: Digest) -> Digest? {
         tolerating("cannot list the images") { try index.read { $0.parts[image]?.chain } }
+    }
+
+    /// The stored images that are withheld.
+    func withheldImages() throws(StoreError) -> Set<Digest> {
+        Set(try directory.imageDigests().filter { withheld.contains($0) && chain(of: $0) == nil })
     }
 
     /// The digest by which users know an image. For the file system of a layer, that of an image with the layer.

@@ -7,7 +7,7 @@ import LinuxSystem
 ///
 ///     FORMAT                          layout version
 ///     blobs/KEY/{data,map,index.caibx}
-///     images/DIGEST/{manifest,bootstrap.erofs,mnt/}
+///     images/DIGEST/{manifest,bootstrap.erofs,withheld,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
 ///     lower/{SNAPSHOT,DIGEST}s/       skeletons, each beside an empty `…\s`
 ///     pulls/MANIFEST

@@ -20,6 +20,8 @@ enum StoreFiles {
         }
     }
 
+    static func list(of digests: Set<Digest>) -> [UInt8] { digests.flatMap { Array("\($0.hex)\n".utf8) } }
+
     /// Parses a list with one hexadecimal digest per line.
     static func digests(in list: File?) throws(StoreError) -> Set<Digest> {
         guard

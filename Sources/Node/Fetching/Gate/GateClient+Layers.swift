@@ -130,6 +130,17 @@ extension GateClient {
         try await call(.keepImages, descriptors: [try Self.list(images), try Self.list(withheld)])
     }
 
+    /// The images that the gate withholds. Nil from an earlier chunkgate, which does not tell.
+    package func withheldImages() async throws -> Set<Digest>? {
+        let list: File
+        do throws(AgentError) { list = try await file(.keepImages, timeout: Self.slowCall) } catch {
+            guard error.errno == EINVAL || error.errno == ENOSYS else { throw error }
+            return nil
+        }
+        let lines: [ArraySlice<UInt8>] = try list.contents(limit: Limits.maxManifestSize).split(separator: 0x0A)
+        return Set(lines.compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) })
+    }
+
     /// Provides these layers of an OCI image for containers. The gate must have them.
     package func openPull(_ manifest: Digest, layers: [Digest], documents: [File]) async throws -> Opened {
         try await open(.openPull(manifest: manifest), documents + [try Self.list(layers)])

@@ -37,12 +37,10 @@ package final class ImageTable {
 
     package var states = ImageStates()
     /// Whether it has all images of the gate.
-    package var isComplete: Bool = false {
-        didSet { if isComplete, doubtful == nil { doubtful = Set(states.keys.filter { isIdle($0) }) } }
-    }
-    /// The images that a damaged list may have withheld. They are hidden like retained ones, but otherwise count as the
-    /// node's own. Nil stands for all, until the gate's images are known.
-    package var doubtful: Set<Digest>? = []
+    package var isComplete: Bool = false
+    /// The images that the gate withheld when this agent began, and that the node has not used since. They are hidden
+    /// like retained ones, even if no ledger says that they are retained.
+    package var withheld: Set<Digest> = []
     /// The images that this node has only as a holder.
     package var retained: Set<Digest> = []
     /// The images of which it holds a share, including its own. They stay when containerd removes them.
@@ -52,18 +50,18 @@ package final class ImageTable {
 
     package nonisolated init() {}
 
-    package var possiblyRetained: Set<Digest> { retained.union(doubtful ?? Set(states.keys)) }
+    package var possiblyRetained: Set<Digest> { retained.union(withheld) }
 
     /// Whether it is a private image that the node may only retain, and for another repository.
     package func hides(_ digest: Digest, from repository: String) -> Bool {
-        guard retained.contains(digest) || doubtful?.contains(digest) != false else { return false }
+        guard retained.contains(digest) || withheld.contains(digest) else { return false }
         return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
     }
 
-    /// Whether the gate has it whole and unmounted, like every image that is only retained.
-    package func isIdle(_ digest: Digest) -> Bool {
-        guard let info: GateProtocol.ImageInfo = states[digest]?.info else { return false }
-        return !info.mounted && !info.isPartial
+    /// Makes an image the node's own. Returns whether it was retained or withheld.
+    @discardableResult
+    package func claim(_ digest: Digest) -> Bool {
+        [retained.remove(digest), withheld.remove(digest)].contains(digest)
     }
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }

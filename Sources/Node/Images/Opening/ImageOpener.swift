@@ -190,26 +190,21 @@ package struct ImageOpener {
     ) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
-        let wasRetained: Bool = table.retained.contains(manifest.digest)
-        var endsDoubt: Bool = false
-        if manifest.request.isRetention {
-            if known == nil { table.retained.insert(manifest.digest) }
-        } else if mount || name != nil || manifest.request.priority == .prefetch {
+        let isNewShare: Bool = manifest.request.isRetention && known == nil
+        let isClaimed: Bool =
+            !manifest.request.isRetention && (mount || name != nil || manifest.request.priority == .prefetch)
+        if isNewShare { table.retained.insert(manifest.digest) }
+        if isClaimed {
             let hidden: Set<BlobKey> = await kinds.access.hiddenBlobs(of: manifest)
             if !hidden.isEmpty { _ = try await challenge.check(manifest, only: hidden, isNew: false) }
-            table.retained.remove(manifest.digest)
-            endsDoubt = table.doubtful?.remove(manifest.digest) != nil
         }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
         do {
             await peers.join(manifest, isMounting: true)
-            if manifest.request.isRetention, known == nil {
-                try await evictor.kept.withhold(manifest.digest)
-            } else if endsDoubt || table.retained.contains(manifest.digest) != wasRetained {
-                await evictor.kept.tell()
-            }
+            if isNewShare { try await evictor.kept.withhold(manifest.digest) }
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
+            if isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
             var tries = 0
             while true {
                 if manifest.request.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob)
@@ -251,13 +246,6 @@ package struct ImageOpener {
             return opened.info
         } catch {
             lookup?.cancel()
-            if wasRetained, !table.isMounted(manifest.digest), table.retained.insert(manifest.digest).inserted {
-                await evictor.kept.tell()
-            }
-            if endsDoubt, !table.isMounted(manifest.digest) {
-                _ = table.doubtful?.insert(manifest.digest)
-                await evictor.kept.tell()
-            }
             if known?.isPartial == true { await restore(after: manifest) }
             throw error
         }
