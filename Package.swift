@@ -29,8 +29,8 @@ let busy: Set = [
 /// Modules without loops over file data. scripts/check-size has the budget of the programs.
 let small: Set = [
     "NodePlan", "Installer", "Watchdog", "ChartPrograms", "Snapshotter", "Containerd", "Agent", "ControlAPI",
-    "Settings", "Downloads", "ImageState", "LayerPulls", "Prefetching", "Eviction", "Images", "Indexer", "Issuer",
-    "PKI", "Kubernetes", "Catalogue",
+    "Settings", "Downloads", "ImageState", "LayerPulls", "Access", "Prefetching", "Eviction", "Images", "Indexer",
+    "Issuer", "PKI", "Kubernetes", "Catalogue",
 ]
 
 /// Where a module is: in one of the folders of Sources, or in Tests/Support if only tests use it.
@@ -251,6 +251,13 @@ let package = Package(
                 "LinuxSystem", "OCISpec", "RegistryClient", "Telemetry", "Zstandard", logging,
             ]),
         ours(
+            "Access",
+            [
+                "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling", "Fetching", "HTTPTransfer",
+                "ImageFormat", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "OCISpec", "RegistryClient",
+                "Zstandard", logging,
+            ]),
+        ours(
             "Prefetching",
             [
                 "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "FetchScheduling",
@@ -267,7 +274,7 @@ let package = Package(
         ours(
             "Images",
             [
-                "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "Access", "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
                 "Downloads", "Eviction", "FairShare", "FetchScheduling", "Fetching", "Gossip", "HTTPTransfer",
                 "ImageFormat", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec",
                 "Prefetching", "RegistryClient", "RetentionPlan", "Settings", "Telemetry", "Zstandard", logging,
@@ -371,9 +378,16 @@ let package = Package(
             ]),
         support("NodeTestSupport", ["NodePlan", "TOMLReading"]),
         tests(
+            "AccessTests",
+            [
+                "Access", "AgentTelemetry", "Catalogue", "ChunkCore", "Concurrency", "Fetching", "ImageState",
+                "Integrity", "LayerPulls", "LinuxSystem", "OCISpec", "RegistryClient", "TestSupport", logging,
+            ]),
+        tests(
             "AgentTests",
             [
-                "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
+                "Access", "Agent", "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster",
+                "Concurrency",
                 "ControlAPI", "Downloads", "Eviction", "FetchScheduling", "Fetching", "Gossip", "HTTPServing",
                 "HTTPTransfer", "ImageFormat", "ImageState", "Images", "Indexer", "Integrity", "LayerPulls",
                 "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Prefetching",

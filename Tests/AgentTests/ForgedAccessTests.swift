@@ -3,8 +3,10 @@ import ChunkCore
 import ControlAPI
 import FetchScheduling
 import Fetching
+import Glibc
 import Gossip
 import Integrity
+import LinuxSystem
 import OCISpec
 import PeerNetwork
 import PeerTestSupport
@@ -54,24 +56,36 @@ import Testing
         for size in [0, raw.count] { try Command.run("truncate", "--size=\(size)", path) }
     }
 
-    @Test func aDiffIDAloneDoesNotOpenALayer() async throws {
+    @Test func aPullMustProveItsLayers() async throws {
         let honest = try await push(raw, to: "honest", diffID: SHA256.hash(raw))
         let forged = try await push(raw.dropLast() + [~raw[raw.count - 1]], to: "forged", diffID: SHA256.hash(raw))
         try await fixture.run { (agent: AgentRuntime) async throws in
-            try await agent.images.opener.kinds.of(honest).checkAccess()
+            // The fake gate takes no OCI image, so this fails after its proof.
+            let passed = await failure { try await agent.images.opener.mount(pulled: honest, name: "honest") }
+            #expect(passed.contains("no ordinary images here"))
             let error = await failure { try await agent.images.opener.mount(pulled: forged, name: "forged") }
             #expect(error.contains("does not have the diff ID"))
         }
     }
 
-    @Test func theAdmissionOfOneImageDoesNotOpenAnother() async throws {
-        let first = try await push([1], to: "first", diffID: SHA256.hash([1]))
-        let second = try await push([2], to: "second", diffID: SHA256.hash([2]))
-        try await fixture.run { (agent: AgentRuntime) async throws in
-            let access = await agent.images.opener.access
-            let admission = try await access.admit(first, isForContainers: false)
-            let error = await failure { _ = try await access.authorize(second, admission) }
-            #expect(error.contains("was not checked"))
+    @Test func aProofThatHangsLeavesTheImageToOtherTenants() async throws {
+        let honest = try await push(raw, to: "honest", diffID: SHA256.hash(raw))
+        let port: UInt16 = try Ports.free()
+        let silent: File = try LoopbackListener.listen(port)
+        guard case .oci(_, let config) = honest.content else { throw AgentError(.image, "not an OCI image") }
+        let slow = try ResolvedManifest(
+            digest: honest.digest, bytes: honest.bytes,
+            origins: [.init(reference: try Reference("127.0.0.1:\(port)/slow"), provenAt: 1)], config: config)
+        try await fixture.run(others: ["127.0.0.1:\(port)"]) { (agent: AgentRuntime) async throws in
+            let pull = Task { try await agent.images.opener.mount(pulled: slow, name: "slow") }
+            let isAsked: Bool = await Wait.eventually(.seconds(60)) {
+                var request = pollfd(fd: silent.descriptor, events: Int16(POLLIN), revents: 0)
+                return poll(&request, 1, 0) == 1
+            }
+            #expect(isAsked)
+            #expect(await agent.images.locks.isBusy(honest.digest) == false)
+            pull.cancel()
+            _ = await pull.result
         }
     }
 
@@ -107,17 +121,6 @@ import Testing
             let unproven = try await agent.images.resolver.resolve(references[1], for: requester).manifest
             let refusal = await failure { _ = try await agent.images.opener.open(unproven, name: nil, mount: true) }
             #expect(refusal.contains("was not checked"))
-        }
-    }
-
-    @Test func theKeyOfAFileNeedsItsBytes() async throws {
-        let origin = try await OCIImage.push(to: fixture.registry, "model", layers: [raw]).repository
-        let file = FileList.File(path: "a", size: UInt64(raw.count), digest: SHA256.hash(raw))
-        try await fixture.run { (agent: AgentRuntime) async throws in
-            let right = try await FileAccess.prove(file, at: origin, agent.registry)
-            #expect(try await FileAccess.prove(file, at: origin, agent.registry) == right)
-            try damage(fixture.registry)
-            #expect(try await FileAccess.prove(file, at: origin, agent.registry) != right)
         }
     }
 }

@@ -135,7 +135,7 @@ import Testing
         }
     }
 
-    @Test func aQueuedProofStartsWhenAPodWaitsForItsImage() async throws {
+    @Test func aQueuedProofStartsWhenAPodNeedsIt() async throws {
         try await withLayer(of: 1000) { rig, image, layer in
             let pod: PieceSource = rig.source(image.repository)
             let prefetch = PieceSource(
@@ -148,9 +148,8 @@ import Testing
                 }
                 async let proof: Void = rig.puller.prove(layer, from: prefetch, limit: 1000)
                 #expect(await Wait.eventually(.seconds(30)) { pod.engine.queue.waiting.count == 1 })
-                let endWait = pod.engine.raise([layer.diffID], to: .demand)
+                try await rig.puller.prove(layer, from: pod, limit: 1000)
                 try await proof
-                endWait()
             }
             try await fillSlots(0)
             #expect(rig.puller.layers.isObtained(layer.pair))

@@ -35,12 +35,6 @@ package final class DownloadEngine: Sendable {
         try await body()
     }
 
-    /// Raises the downloads of these layers until the result is called.
-    package func raise(_ layers: [Digest], to priority: DownloadPriority) -> @Sendable () -> Void {
-        update { $0.join(layers, at: priority) }
-        return { self.update { $0.leave(layers, at: priority) } }
-    }
-
     /// Whether the download would start at once.
     func hasSlot(for download: DownloadQueue.Download) -> Bool {
         var trial: DownloadQueue = queue

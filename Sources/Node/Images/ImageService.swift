@@ -1,3 +1,4 @@
+import Access
 import AgentTelemetry
 import Catalogue
 import ChunkCore
@@ -34,7 +35,6 @@ package final class ImageService: Sendable {
     package let evictor: Evictor
     package let space: SpaceManager
     package let opener: ImageOpener
-    package let challenge: OriginChallenge
     package let containers: PullCoordinator
     package let sync: GateSync
     package let stranded: StrandedImages
@@ -61,8 +61,9 @@ package final class ImageService: Sendable {
             engine: puller.engine)
         let peers = ImagePeers(dependencies: dependencies, policy: sharing, copies: copies)
         recorder = ImageRecorder(dependencies)
+        let access = ImageAccess(dependencies, table, Prover(dependencies.registry, puller))
         pulls = PullSources(
-            dependencies, table, recorder, forContainers: settings.snapshotter.enabled,
+            dependencies, table, recorder, access.prover, forContainers: settings.snapshotter.enabled,
             keepsCredentials: settings.mirror.enabled && settings.credentials.fromPulls != .off)
         resolver = ImageResolver(dependencies: dependencies, table: table, recorder: recorder, loader: loader)
         queries = ImageQueries(dependencies: dependencies, table: table, recorder: recorder, resolver: resolver)
@@ -82,26 +83,25 @@ package final class ImageService: Sendable {
         let images: ImagePuller = ImagePuller(
             dependencies: dependencies, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             spools: spools, offers: offers, table: table, earlier: earlier,
-            access: LayerAccess(dependencies, table, puller))
+            access: access.stored)
         (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: dependencies.content, disk: dependencies.disk),
             scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
         auditor = IndexAuditor(dependencies, files)
         let models: ModelPuller = ModelPuller(
-            dependencies: dependencies, table: table, recorder: recorder, images: images, files: files)
+            dependencies: dependencies, table: table, recorder: recorder, images: images, files: files,
+            prover: access.prover)
         let kinds = ImageKinds(dependencies: dependencies, puller: images, models: models, access: images.access)
-        challenge = OriginChallenge(kinds, layers, work: puller.work)
         opener = ImageOpener(
             dependencies: dependencies, table: table, locks: locks, kinds: kinds,
             resolver: resolver, recorder: recorder, peers: peers, space: space, evictor: evictor, hydrator: hydrator,
-            replayer: replayer, pulls: pulls, challenge: challenge)
+            replayer: replayer, pulls: pulls, access: access)
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         containers = PullCoordinator(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
         stranded = StrandedImages(dependencies, table, space)
-        retention = dependencies.cluster.map { [opener, challenge] in RetentionService(opener, challenge, $0, settings)
-        }
+        retention = dependencies.cluster.map { [opener] in RetentionService(opener, $0, settings) }
     }
 
     /// Applies the settings that an operator may change while chunkd runs.

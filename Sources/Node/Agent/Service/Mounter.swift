@@ -62,7 +62,7 @@ final class Mounter: Sendable {
                     {
                         try await images.opener.pull(manifest, progress: $0)
                     }
-                    return try await images.challenge.check(pulled)
+                    return try await images.opener.challenge(pulled)
                 }
             }
         }

@@ -1,3 +1,4 @@
+import Access
 import AgentTelemetry
 import ChunkCore
 import Cluster
@@ -15,25 +16,13 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Proof that a request may use all files of a model. Only `ModelPuller` can create one.
-struct ModelGrant: Sendable {
-    private let reference: Reference
-
-    fileprivate init(_ manifest: ResolvedManifest) { reference = manifest.request.reference }
-
-    func covers(_ manifest: ResolvedManifest) -> Bool { reference == manifest.request.reference }
-}
-
-extension ResolvedManifest {
-    var modelGrant: ModelGrant? {
-        get { proofs.model as? ModelGrant }
-        set { proofs.model = newValue }
-    }
-}
-
 /// Gives the gate the files of a model, and decides which of its stored files the model may use.
 @ImageActor
 struct ModelPuller {
+    private struct Grant: ModelGrant {
+        let reference: Reference
+    }
+
     /// Files whose keys are derived at once, with four small requests each.
     private static let proofsAtOnce: Int = 8
 
@@ -42,17 +31,18 @@ struct ModelPuller {
     let recorder: ImageRecorder
     let images: ImagePuller
     let files: FilePuller
+    let prover: Prover
     /// One pull per repository looks for indexes at a time. A second would find files that are not in the ledger yet.
     let lookups = KeyedSemaphore(each: 1, all: .max)
 
     /// The manifest with all its layers and file keys.
     func pull(_ manifest: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.missingLayers.isEmpty {
-            if manifest.modelGrant?.covers(manifest) == true { return manifest }
+            if manifest.hasModelGrant { return manifest }
             // The node's administrator may use any model on it, even while its origin is unavailable.
             if table.states[manifest.digest] != nil, manifest.request.requester?.isExclusive != true {
                 var keyed: ResolvedManifest = await withKeys(await recorder.withOrigins(manifest))
-                keyed.modelGrant = ModelGrant(keyed)
+                keyed.proofs.model = Grant(reference: keyed.request.reference)
                 return keyed
             }
         }
@@ -132,7 +122,7 @@ struct ModelPuller {
         guard manifest.missingLayers.isEmpty else {
             throw AgentError(.incomplete, "files of \(origin.name) were removed in the meantime: try again")
         }
-        manifest.modelGrant = ModelGrant(manifest)
+        manifest.proofs.model = Grant(reference: manifest.request.reference)
         return manifest
     }
 
@@ -153,14 +143,15 @@ struct ModelPuller {
         var seen: Set<FileContent> = []
         let distinct: [FileList.File] = manifest.image.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
         if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
-        return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, dependencies] file in
+        return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, prover] file in
             let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
             if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
                 return FilePuller.Job(file, access)
             }
             let proven = origin.name == manifest.request.reference.name ? manifest.request.provenFiles : nil
             if let access = proven?.withLock({ $0[file.content.layerID] }) { return FilePuller.Job(file, access) }
-            let access = try await FileAccess.prove(file, at: origin, dependencies.registry(for: manifest))
+            let samples: [UInt8] = try await prover.prove(.samples(file), at: origin, for: manifest)
+            let access = FileAccess(file, at: origin, samples: samples)
             proven?.withLock { $0[file.content.layerID] = access }
             return FilePuller.Job(file, access)
         }

@@ -1,3 +1,4 @@
+import Access
 import AgentTelemetry
 import Catalogue
 import ChunkCore

@@ -16,14 +16,11 @@ struct OCIImageKind: ImageKind {
     let dependencies: ImageDependencies
     let puller: ImagePuller
     let models: ModelPuller
-    let access: LayerAccess
 
     func pull(progress: @escaping PullProgress) async throws -> ResolvedManifest {
         if manifest.isModel { return try await models.pull(manifest, progress: progress) }
         return try await puller.pull(manifest, progress: progress)
     }
-
-    func checkAccess() async throws { try await access.check(manifest) }
 
     func documents() throws -> [File] {
         [try File.sealed(name: "manifest", manifest.bytes), try File.sealed(name: "config", config)]

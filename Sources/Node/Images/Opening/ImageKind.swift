@@ -1,14 +1,12 @@
+import Access
 import Fetching
 import ImageState
-import LayerPulls
 import LinuxSystem
 
 /// The steps of opening one image that depend on its kind, in the order in which `ImageOpener` takes them.
 protocol ImageKind: Sendable {
     /// Downloads what it takes to know the image's blobs, and returns the manifest with them.
     func pull(progress: @escaping PullProgress) async throws -> ResolvedManifest
-    /// Throws unless an image that is new to the node may use the layers that it has found there.
-    func checkAccess() async throws
     /// The sealed files that describe the image to the gate.
     func documents() async throws -> [File]
     /// How to fetch each blob, in the order of the devices. `isNew` is true if the gate does not have the image yet.
@@ -32,8 +30,7 @@ struct ImageKinds: Sendable {
             NativeImageKind(manifest: manifest, image: image, dependencies: dependencies, access: access)
         case .oci(_, let config):
             OCIImageKind(
-                manifest: manifest, config: config, dependencies: dependencies, puller: puller, models: models,
-                access: access)
+                manifest: manifest, config: config, dependencies: dependencies, puller: puller, models: models)
         }
     }
 }

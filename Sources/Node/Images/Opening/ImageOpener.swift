@@ -1,10 +1,10 @@
+import Access
 import AgentTelemetry
 import Catalogue
 import ChunkCore
 import Cluster
 import Concurrency
 import ControlAPI
-import Downloads
 import Eviction
 import FetchScheduling
 import Fetching
@@ -15,6 +15,7 @@ import LazyIndex
 import LinuxSystem
 import OCISpec
 import Prefetching
+import RegistryClient
 import Telemetry
 
 /// Has the gate open an image of any kind, and tells the fetch engine, the catalogue and peers about it.
@@ -32,19 +33,18 @@ package struct ImageOpener {
     let hydrator: Hydrator
     let replayer: TraceReplayer
     let pulls: PullSources
-    let challenge: OriginChallenge
+    let access: ImageAccess
 
-    var access: ImageAccess {
-        ImageAccess(
-            table: table, kinds: kinds, grant: RegistryAccess(dependencies: dependencies, table: table, pulls: pulls))
-    }
+    /// A proof takes a second attempt. A further one follows only if images come or go meanwhile.
+    private static let maxAttempts: Int = 4
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
     package func open(
         _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
     ) async throws -> GateProtocol.ImageInfo {
+        let isForContainers: Bool = name != nil && hydrator.requestedForContainers.contains(manifest.digest)
         let admission: ImageAccess.Admission = try await access.admit(
-            manifest, isForContainers: name != nil && hydrator.requestedForContainers.contains(manifest.digest))
+            manifest, caller: isForContainers ? pulls.unconfirmedClient(of: manifest.request.reference) : nil)
         return try await space.keepingLayers(of: manifest) {
             let pulled: ResolvedManifest = try await download(manifest, progress)
             do { return try await openDownloaded(pulled, admission, name: name, mount: mount, progress) } catch
@@ -68,25 +68,12 @@ package struct ImageOpener {
         }
     }
 
-    /// Takes the image's lock. Its owner may be queued as background work, so the wait raises the image's layers.
-    private func exclusively<Value: Sendable>(_ manifest: ResolvedManifest, _ body: () async throws -> Value)
-        async throws -> Value
-    {
-        let layers: [Digest] = locks.isBusy(manifest.digest) ? manifest.allLayers.map(\.diffID) : []
-        let endWait = kinds.puller.puller.engine.raise(layers, to: manifest.request.priority)
-        return try await locks.exclusively(manifest.digest) {
-            endWait()
-            return try await body()
-        }
-    }
-
     /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
     func mount(pulled manifest: ResolvedManifest, name: String) async throws {
-        let admission: ImageAccess.Admission = try await access.admit(pulled: manifest)
+        let admission: ImageAccess.Admission = try await access.admit(
+            pulled: manifest, caller: pulls.unconfirmedClient(of: manifest.request.reference))
         do {
-            _ = try await exclusively(manifest) {
-                try await openNow(access.authorize(recorder.withOrigins(manifest), admission), name: name, mount: true)
-            }
+            _ = try await authorizeAndOpen(manifest, admission, name: name, mount: true) { $0 }
         } catch  where Self.hasLostLayer(manifest, error) {
             _ = try await open(await resolver.loader.located(manifest), name: name, mount: true)
         }
@@ -96,7 +83,7 @@ package struct ImageOpener {
     /// that they need now. Returns the manifest with these.
     @discardableResult
     package func reopen(_ stored: ResolvedManifest) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
-        let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await exclusively(stored) {
+        let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
             guard let opened = try await dependencies.gate.find(stored.digest) else {
                 if table.states[stored.digest]?.info.isPartial == false { return nil }
                 throw AgentError(.notFound, "image \(stored.digest) was removed")
@@ -117,7 +104,8 @@ package struct ImageOpener {
             _ = try await follow(opened, stored)
         } else {
             _ = try await openNow(
-                access.authorize(stored.scoped(to: nil), access.admit(opened)), name: nil, mount: false,
+                access.authorize(stored.scoped(to: nil), access.admit(opened), isForUse: false), name: nil,
+                mount: false,
                 replaysTrace: replaysTrace)
         }
     }
@@ -178,11 +166,39 @@ package struct ImageOpener {
         _ manifest: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool,
         _ progress: @escaping PullProgress
     ) async throws -> GateProtocol.ImageInfo {
-        try await exclusively(manifest) {
-            // No layer is missing, but the names of the blobs depend on what the node has now.
-            let named: ResolvedManifest = try await pull(await recorder.withOrigins(manifest), progress: progress)
-            return try await openNow(access.authorize(named, admission), name: name, mount: mount)
+        // No layer is missing, but the names of the blobs depend on what the node has now.
+        try await authorizeAndOpen(manifest, admission, name: name, mount: mount) {
+            try await pull($0, progress: progress)
         }
+    }
+
+    /// Leaves the image's lock for a proof, so that a slow repository delays no other tenant.
+    /// - Parameter update: brings the manifest up to date, under the lock.
+    private func authorizeAndOpen(
+        _ manifest: ResolvedManifest, _ admitted: ImageAccess.Admission, name: String?, mount: Bool,
+        update: @ImageActor (ResolvedManifest) async throws -> ResolvedManifest
+    ) async throws -> GateProtocol.ImageInfo {
+        let isForUse: Bool = mount || name != nil || manifest.request.priority == .prefetch
+        var admission: ImageAccess.Admission = admitted
+        for _ in 0..<Self.maxAttempts {
+            do {
+                return try await locks.exclusively(manifest.digest) { [admission] in
+                    let current: ResolvedManifest = try await update(await recorder.withOrigins(manifest))
+                    return try await openNow(
+                        access.authorize(current, admission, isForUse: isForUse), name: name, mount: mount)
+                }
+            } catch let unproven as ImageAccess.Unproven {
+                admission = try await locks.holding(manifest.digest) { [access, kinds, admission] in
+                    try await access.prove(unproven, admission) { try await kinds.of($0).blobs(isNew: false) }
+                }
+            }
+        }
+        throw AgentError(.incomplete, "layers of image \(manifest.digest) were removed in the meantime: try again")
+    }
+
+    /// `ImageAccess.challenge`, for a pulled image that may be new to the node.
+    package func challenge(_ manifest: ResolvedManifest, only: Set<BlobKey>? = nil) async throws -> ResolvedManifest {
+        try await access.challenge(manifest, try await kinds.of(manifest).blobs(isNew: true), only: only)
     }
 
     private func openNow(
@@ -191,20 +207,14 @@ package struct ImageOpener {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
         let isNewShare: Bool = manifest.request.isRetention && known == nil
-        let isClaimed: Bool =
-            !manifest.request.isRetention && (mount || name != nil || manifest.request.priority == .prefetch)
         if isNewShare { table.retained.insert(manifest.digest) }
-        if isClaimed {
-            let hidden: Set<BlobKey> = await kinds.access.hiddenBlobs(of: manifest)
-            if !hidden.isEmpty { _ = try await challenge.check(manifest, only: hidden, isNew: false) }
-        }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
         do {
             await peers.join(manifest, isMounting: true)
             if isNewShare { try await evictor.kept.withhold(manifest.digest) }
             var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
-            if isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
+            if image.isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
             var tries = 0
             while true {
                 if manifest.request.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob)

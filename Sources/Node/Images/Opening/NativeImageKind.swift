@@ -1,3 +1,4 @@
+import Access
 import AgentTelemetry
 import CLinux
 import Catalogue
@@ -26,9 +27,6 @@ struct NativeImageKind: ImageKind {
 
     /// The manifest lists the blobs.
     func pull(progress: @escaping PullProgress) -> ResolvedManifest { manifest }
-
-    /// The gate takes a blob only with its chunk index, so `blobs` decides.
-    func checkAccess() {}
 
     /// The manifest and the bootstrap, which is verified when it is fetched.
     func documents() async throws -> [File] {

@@ -63,13 +63,13 @@ final class Holder {
     private var table: ImageTable { opener.table }
 
     nonisolated init(
-        _ opener: ImageOpener, _ challenge: OriginChallenge, _ peers: RetentionPeers, _ settings: AgentSettings
+        _ opener: ImageOpener, _ peers: RetentionPeers, _ settings: AgentSettings
     ) {
         self.opener = opener
         self.peers = peers
         budget = settings.cluster.retainBytes
         images = HeldImages(
-            RetentionOpener(opener: opener, challenge: challenge), peers,
+            RetentionOpener(opener: opener), peers,
             path: settings.stateDirectory + "/agent/retention.json", hasIndexer: settings.indexer.address != nil)
     }
 

@@ -1,3 +1,4 @@
+import Access
 import Catalogue
 import ChunkCore
 import Cluster
@@ -15,7 +16,6 @@ import Synchronization
 @ImageActor
 struct RetentionOpener {
     let opener: ImageOpener
-    let challenge: OriginChallenge
 
     private var allowsPrivateImages: Bool { opener.dependencies.cluster?.retention.lacksHolderRole == false }
 
@@ -63,20 +63,14 @@ struct RetentionOpener {
     func open(_ manifest: ResolvedManifest, name: String, willShare: ([BlobKey]) -> Void) async throws {
         try await opener.space.keepingLayers(of: manifest) {
             let pulled: ResolvedManifest = try await opener.pull(await opener.resolver.loader.located(manifest))
-            let foreign = Set(pulled.keys.filter { isPrivate($0, outside: pulled.request.reference.name) })
-            if !foreign.isEmpty { _ = try await challenge.check(pulled, only: foreign) }
+            let foreign: Set<BlobKey> = opener.access.stored.foreignBlobs(of: pulled)
+            if !foreign.isEmpty { _ = try await opener.challenge(pulled, only: foreign) }
             willShare(pulled.keys)
             // The node may have pulled it meanwhile. A pull for containers would go with its snapshots.
             if opener.table.states[manifest.digest]?.info.isPartial != false {
                 _ = try await opener.open(pulled, name: name, mount: false)
             }
         }
-    }
-
-    /// Whether this node has a blob only for private images of other repositories. Any manifest can list its digest.
-    private func isPrivate(_ blob: BlobKey, outside repository: String) -> Bool {
-        let users: [ImageTable.State] = opener.table.states.images(with: blob).compactMap { opener.table.states[$0] }
-        return !users.isEmpty && !users.contains { $0.isPublic || $0.repository?.name == repository }
     }
 
     nonisolated static func reason(for error: any Error) -> RetentionProgress.Reason {

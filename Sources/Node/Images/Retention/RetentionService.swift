@@ -42,12 +42,12 @@ package final class RetentionService {
     private var waiters: Int = 0
 
     nonisolated init(
-        _ opener: ImageOpener, _ challenge: OriginChallenge, _ cluster: ClusterNode, _ settings: AgentSettings
+        _ opener: ImageOpener, _ cluster: ClusterNode, _ settings: AgentSettings
     ) {
         self.cluster = cluster
         used = UsedImages(opener)
         hasIndexer = settings.indexer.address != nil
-        holder = settings.cluster.retainBytes > 0 ? Holder(opener, challenge, cluster.retention, settings) : nil
+        holder = settings.cluster.retainBytes > 0 ? Holder(opener, cluster.retention, settings) : nil
     }
 
     /// Call it before anything is evicted or served.

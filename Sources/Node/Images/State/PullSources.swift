@@ -1,3 +1,4 @@
+import Access
 import Catalogue
 import ChunkCore
 import Concurrency
@@ -46,8 +47,8 @@ package final class PullSources {
     package nonisolated let keepsCredentials: Bool
 
     nonisolated init(
-        _ dependencies: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, forContainers: Bool,
-        keepsCredentials: Bool
+        _ dependencies: ImageDependencies, _ table: ImageTable, _ recorder: ImageRecorder, _ prover: Prover,
+        forContainers: Bool, keepsCredentials: Bool
     ) {
         awaitsReports = forContainers
         self.keepsCredentials = keepsCredentials
@@ -55,7 +56,7 @@ package final class PullSources {
         self.table = table
         self.recorder = recorder
         documents = PulledDocuments(dependencies)
-        reused = ReusedLayers(dependencies, table)
+        reused = ReusedLayers(dependencies, table, prover)
         guard keepsCredentials else { return }
         Task { @ImageActor [weak self] in
             while self?.outage.tick(at: .now) != nil { try await Task.sleep(for: MirrorOutage.tickInterval) }

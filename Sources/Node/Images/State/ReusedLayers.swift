@@ -1,3 +1,4 @@
+import Access
 import Catalogue
 import ChunkCore
 import Concurrency
@@ -65,12 +66,14 @@ final class ReusedLayers {
 
     private let dependencies: ImageDependencies
     private let table: ImageTable
+    private let prover: Prover
     private var checks: [String: Check] = [:]
     private var completions: [Digest: Completion] = [:]
 
-    nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable) {
+    nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ prover: Prover) {
         self.dependencies = dependencies
         self.table = table
+        self.prover = prover
     }
 
     func judge(_ pull: ReusingPull, _ pulls: PullSources) async -> ReusingPull.Verdict {
@@ -104,13 +107,13 @@ final class ReusedLayers {
     private func check(_ image: Reference, isPortKnown: Bool, _ pulls: PullSources) -> Task<Bool, Never> {
         let last: Check? = checks["\(image)"]
         if let last, .now - last.began < Self.checkInterval { return last.isRefused }
-        let task = Task<Bool, Never> { [registry = dependencies.registry] in
+        let task = Task<Bool, Never> { [prover, registry = dependencies.registry] in
             do {
                 try await withTimeout(Self.checkTimeout) {
                     let layers: [PullSourceTable.Layer] = try await pulls.documents.layers(of: image, mayDownload: true)
                     guard let layer = layers.max(by: { $0.size < $1.size }) else { return }
                     let blob = Descriptor(mediaType: "", digest: layer.digest, size: layer.size)
-                    try await RegistryAccess.ask(registry, for: blob, of: image)
+                    try await prover.prove(.grant(blob, to: registry), at: image)
                 }
             } catch {
                 guard isPortKnown, (error as? RegistryError)?.isOutage ?? true else { return true }

@@ -14,13 +14,20 @@ import RegistryClient
 import Synchronization
 import Zstandard
 
-/// Makes a volume's repository serve one chunk of each tar layer and native blob: docs/operate/security.md, "Models".
+/// Makes a repository show that it has a blob: docs/internals/access.md, "Proofs".
 ///
 /// A tenant's own registry can list any digest, and the data would then come from this node or its peers. Thread-safe.
-package final class OriginChallenge: Sendable {
-    /// Proof that a request has passed `check`.
-    struct Proof: Sendable {
-        fileprivate let reference: Reference
+package final class Prover: Sendable {
+    /// What the repository must serve, from the weakest to the strongest.
+    package enum Strength: Sendable {
+        /// A response to HEAD, or else the first byte. It shows only that these credentials may download.
+        case grant(Descriptor, to: RegistryClient)
+        /// The middle of each quarter of a model's file. Wrong bytes are no error, but give a key that matches no other.
+        case samples(FileList.File)
+        /// The middle chunk, which must match the blob's chunk index.
+        case chunk(BlobParts)
+        /// All of a layer, which must match its diff ID and have at most `limit` bytes when it is decompressed.
+        case whole(OCIImage.Layer, limit: UInt64)
     }
 
     private struct Claim: Hashable {
@@ -28,50 +35,80 @@ package final class OriginChallenge: Sendable {
         let blob: BlobKey
     }
 
-    private static let blobsAtOnce: Int = 4
+    private static let grantTimeout: Duration = .seconds(5)
+    private static let sampleCount: UInt64 = 4
+    private static let sampleSize: UInt64 = 4096
     private static let requestSize: UInt64 = 2 << 20
-    /// Limit of remembered results. Forgetting one costs a chunk.
+    /// Limit of remembered chunks. Forgetting one costs a download.
     private static let maxProven: Int = 4096
 
-    private let kinds: ImageKinds
-    private let layers: KnownLayers
-    private let work: WorkQueue
+    private let node: RegistryClient
+    private let puller: LayerPuller
     private let proven: Mutex<Set<Claim>> = Mutex([])
 
-    init(_ kinds: ImageKinds, _ layers: KnownLayers, work: WorkQueue) {
-        (self.kinds, self.layers, self.work) = (kinds, layers, work)
-    }
+    var layers: KnownLayers { puller.layers }
+    private var work: WorkQueue { puller.work }
 
-    /// Whether a tenant's request has yet to pass `check`. A model that consists of files has nothing to challenge.
-    static func isPending(for manifest: ResolvedManifest) -> Bool {
-        guard manifest.request.requester?.isExclusive == true else { return false }
-        if manifest.isModel, manifest.allLayers.allSatisfy(\.isFile) { return false }
-        return (manifest.proofs.origin as? Proof)?.reference != manifest.request.reference
-    }
+    package init(_ registry: RegistryClient, _ puller: LayerPuller) { (node, self.puller) = (registry, puller) }
 
-    /// Throws unless the requested repository of a pulled image serves its data to its requester.
-    /// - Parameter only: limits the check to these blobs, which gives no proof.
-    /// - Parameter isNew: if false, stored chunk indexes are used, and do not count as supplied by the request.
-    /// - Returns: the manifest with the proof that `ImageAccess` requires.
-    package func check(
-        _ manifest: ResolvedManifest, only: Set<BlobKey>? = nil, isNew: Bool = true
-    ) async throws -> ResolvedManifest {
-        let origin: Reference = manifest.request.reference
-        let blobs: [BlobParts] = try await kinds.of(manifest).blobs(isNew: isNew)
-        // The files of models have their own proof: FileAccess.
-        let challenged: [BlobParts] = blobs.filter { !$0.isFile && only?.contains($0.key) != false }
-        _ = try await challenged.concurrentMap(width: Self.blobsAtOnce) { [self] blob in
+    /// Throws unless the repository serves what the strength requires. It may be slow on purpose, so hold no lock.
+    /// - Parameter manifest: the request, whose credentials are used; nil for the node's own.
+    /// - Returns: the bytes of `samples`, and otherwise none.
+    @discardableResult
+    package func prove(_ strength: Strength, at origin: Reference, for manifest: ResolvedManifest? = nil) async throws
+        -> [UInt8]
+    {
+        let registry: RegistryClient = node.acting(for: manifest?.request.requester)
+        switch strength {
+        case .grant(let blob, let client): try await Self.ask(client, for: blob, at: origin)
+        case .samples(let file): return try await Self.sample(file, at: origin, registry)
+        case .chunk(let blob):
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
-            if proven.withLock({ $0.contains(claim) }) { return }
-            try await check(blob, at: origin, kinds.dependencies.registry(for: manifest))
+            if proven.withLock({ $0.contains(claim) }) { break }
+            try await check(blob, at: origin, registry)
             proven.withLock { proven in
                 if proven.count >= Self.maxProven { proven = [] }
                 proven.insert(claim)
             }
+        case .whole(let layer, let limit):
+            try await puller.prove(layer, from: puller.source(origin, for: manifest, peers: nil), limit: limit)
         }
-        var checked: ResolvedManifest = manifest
-        if only == nil { checked.proofs.origin = Proof(reference: origin) }
-        return checked
+        return []
+    }
+
+    private static func ask(_ registry: RegistryClient, for blob: Descriptor, at origin: Reference) async throws {
+        let timeout = RegistryError(.unreachable, "no host grants a layer of \(origin.name) in time")
+        try await withTimeout(grantTimeout, throwing: timeout) {
+            try await RegistryClient.$retriesEnd.withValue(.now) {
+                do { _ = try await registry.blobSize(blob.digest, of: origin) } catch let error as RegistryError
+                    where !error.isOutage
+                {
+                    // A redirect may be signed for GET alone.
+                    try await registry.proveAccess(to: blob, of: origin)
+                }
+            }
+        }
+    }
+
+    /// The middle of each quarter, since headers are easy to guess; or all of a small file.
+    private static func samples(ofSize size: UInt64) -> [Range<UInt64>] {
+        guard size > sampleCount * sampleSize else { return [0..<size] }
+        let part: UInt64 = size / sampleCount
+        return (0..<sampleCount).map { number in
+            let start: UInt64 = number * part + (part - sampleSize) / 2
+            return start..<start + sampleSize
+        }
+    }
+
+    private static func sample(_ file: FileList.File, at origin: Reference, _ registry: RegistryClient) async throws
+        -> [UInt8]
+    {
+        let blob: Descriptor = Descriptor(mediaType: "", digest: file.digest, size: file.size)
+        let parts: [[UInt8]] = try await samples(ofSize: file.size).concurrentMap { range in
+            if let data = file.data { return data }
+            return try await registry.blob(blob, range: range, of: origin, bypassingCaches: false)
+        }
+        return Array(parts.joined())
     }
 
     private func check(_ blob: BlobParts, at origin: Reference, _ registry: RegistryClient) async throws {

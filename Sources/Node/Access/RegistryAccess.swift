@@ -1,6 +1,5 @@
 import Catalogue
 import ChunkCore
-import Concurrency
 import Fetching
 import ImageState
 import OCISpec
@@ -12,21 +11,19 @@ import RegistryClient
 /// shows that the pull would succeed without chunkd, or that the agent can read the rest of the image.
 @ImageActor
 struct RegistryAccess {
-    private nonisolated static let checkTimeout: Duration = .seconds(5)
-
     let dependencies: ImageDependencies
     let table: ImageTable
-    let pulls: PullSources
+    let prover: Prover
 
     /// Throws unless the pull's own credentials get a layer. Otherwise a manifest from a mirror that serves anyone would
     /// open a private image, through peers or with another tenant's credentials.
-    func checkCaller(_ manifest: ResolvedManifest) async throws {
-        guard let client = pulls.unconfirmedClient(of: manifest.request.reference),
+    func checkCaller(_ client: RegistryClient?, of manifest: ResolvedManifest) async throws {
+        guard let client,
             let layer = manifest.document.layers.dropFirst(manifest.request.inheritedLayers ?? 0).max(by: {
                 $0.size < $1.size
             })
         else { return }
-        try await Self.ask(client, for: layer, of: manifest.request.reference)
+        try await prover.prove(.grant(layer, to: client), at: manifest.request.reference)
     }
 
     /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
@@ -34,7 +31,7 @@ struct RegistryAccess {
         let image: Reference = manifest.request.reference
         let registry: RegistryClient = dependencies.registry
         guard let layer = await largestIncompleteLayer(of: manifest), await !registry.isAnonymous(image) else { return }
-        do { try await Self.ask(registry, for: layer, of: image) } catch let error as RegistryError
+        do { try await prover.prove(.grant(layer, to: registry), at: image) } catch let error as RegistryError
             where error.isOutage && !registry.hasMirrors(image.registry)
         {
             // The registry has served the manifest, and has refused nothing. Reads wait through an outage.
@@ -50,21 +47,5 @@ struct RegistryAccess {
             let isComplete: Bool = !table.states.images(with: key).isEmpty && !incomplete.contains(key)
             return !inherited.contains(layer.diffID) && !isDownloaded && !isComplete
         }.map(\.0.descriptor).max { $0.size < $1.size }
-    }
-
-    nonisolated static func ask(
-        _ registry: RegistryClient, for layer: Descriptor, of image: Reference
-    ) async throws {
-        let timeout = RegistryError(.unreachable, "no host grants a layer of \(image.name) in time")
-        try await withTimeout(checkTimeout, throwing: timeout) {
-            try await RegistryClient.$retriesEnd.withValue(.now) {
-                do { _ = try await registry.blobSize(layer.digest, of: image) } catch let error as RegistryError
-                    where !error.isOutage
-                {
-                    // A redirect may be signed for GET alone.
-                    try await registry.proveAccess(to: layer, of: image)
-                }
-            }
-        }
     }
 }

@@ -2,41 +2,30 @@ import Catalogue
 import ChunkCore
 import ImageState
 import Integrity
-import Logging
 import OCISpec
-import RegistryClient
 
 /// Decides whether a new image may use layers that came to this node with another one:
-/// docs/operate/security.md, "Names and content".
+/// docs/internals/access.md, "Stored layers".
 ///
 /// A diff ID is no secret, and any config can list it. The image gets the layer if containerd would give it too, or once
 /// its repository has served it.
 @ImageActor
-package final class LayerAccess {
-    private let dependencies: ImageDependencies
-    private let table: ImageTable
-    private let puller: LayerPuller
+package struct LayerAccess {
+    let dependencies: ImageDependencies
+    let table: ImageTable
+    let layers: KnownLayers
 
-    package nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ puller: LayerPuller) {
-        (self.dependencies, self.table, self.puller) = (dependencies, table, puller)
-    }
-
-    /// Throws unless a new image may use all of its tar layers. The files of models have their own proof: `FileAccess`.
-    package func check(_ manifest: ResolvedManifest) async throws {
+    /// The tar layers that a new OCI image must prove. The files of models have their own proof: `FileAccess`.
+    func unproven(in manifest: ResolvedManifest) async -> [OCIImage.Layer] {
+        var found: [OCIImage.Layer] = []
         for (layer, chain) in Self.claims(of: manifest)
         where await !isKnown(layer.pair, orChain: chain, to: manifest.request) {
-            if manifest.request.isRetention { throw PullRequest.NotLazy() }
-            let limit: UInt64 = try Self.archiveLimit(of: layer, in: manifest)
-            dependencies.logger.info(
-                "a layer of another image is downloaded to verify that this image has it too",
-                metadata: ["image": "\(manifest.reference)", "layer": "\(layer.diffID)"])
-            try await manifest.origins.asking { @Sendable repository in
-                try await puller.prove(layer, from: puller.source(repository, for: manifest, peers: nil), limit: limit)
-            }
+            found.append(layer)
         }
+        return found
     }
 
-    /// The limit of the layer's archive if `check` would download it now, and otherwise nil.
+    /// The limit of the layer's archive if it is `unproven`, and otherwise nil.
     package func proofLimit(of layer: OCIImage.Layer, in manifest: ResolvedManifest) async throws -> UInt64? {
         for claim in Self.claims(of: manifest) where claim.layer.pair == layer.pair {
             if await !isKnown(layer.pair, orChain: claim.chain, to: manifest.request) {
@@ -55,7 +44,7 @@ package final class LayerAccess {
             .map { ($0.0, manifest.isModel ? nil : $0.1) }
     }
 
-    private static func archiveLimit(of layer: OCIImage.Layer, in manifest: ResolvedManifest) throws -> UInt64 {
+    static func archiveLimit(of layer: OCIImage.Layer, in manifest: ResolvedManifest) throws -> UInt64 {
         let index: ChunkIndex? = manifest.devices.first { $0.layer.diffID == layer.diffID }?.index.index
         if let index { try layer.requireKind(of: index) }
         return (index?.rawSize ?? 0) + Limits.maxLayerHeaders
@@ -64,9 +53,9 @@ package final class LayerAccess {
     /// Whether this node has obtained the pair, or has an image with it or with that chain of layers.
     ///
     /// A private image that the node only retains counts only for its own repository, since containerd would not have
-    /// it. `RetentionOpener` checks a holder's requests for such layers.
+    /// it. `foreignBlobs` covers a holder's requests for such layers.
     package func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil, to request: PullRequest) async -> Bool {
-        if puller.layers.isObtained(pair, for: request.reference.name) { return true }
+        if layers.isObtained(pair, for: request.reference.name) { return true }
         await table.readListings(dependencies)
         let hidden: Set<Digest> = table.possiblyRetained.filter {
             !request.isRetention && table.hides($0, from: request.reference.name)
@@ -76,8 +65,8 @@ package final class LayerAccess {
     }
 
     /// The blobs that a request would get only because the node retains a private image of another repository.
-    /// `check` covers the tar layers of other manifests, and `FileAccess` the files of models.
-    package func hiddenBlobs(of manifest: ResolvedManifest) async -> Set<BlobKey> {
+    /// `unproven` covers the tar layers of other manifests, and `FileAccess` the files of models.
+    func hiddenBlobs(of manifest: ResolvedManifest) async -> Set<BlobKey> {
         let hidden: Set<Digest> = table.possiblyRetained.union([manifest.digest]).filter {
             table.hides($0, from: manifest.request.reference.name)
         }
@@ -92,7 +81,16 @@ package final class LayerAccess {
         return Set(found.map(\.1))
     }
 
+    /// The blobs that this node has only for private images of other repositories. Any manifest can list their digests.
+    package func foreignBlobs(of manifest: ResolvedManifest) -> Set<BlobKey> {
+        Set(manifest.keys).filter { blob in
+            let users: [ImageTable.State] = table.states.images(with: blob).compactMap { table.states[$0] }
+            return !users.isEmpty
+                && !users.contains { $0.isPublic || $0.repository?.name == manifest.request.reference.name }
+        }
+    }
+
     package nonisolated func note(_ pair: LayerPair, by request: PullRequest) {
-        puller.layers.noteObtained(pair, by: request)
+        layers.noteObtained(pair, by: request)
     }
 }
