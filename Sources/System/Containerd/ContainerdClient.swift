@@ -132,15 +132,6 @@ package struct ContainerdClient: Sendable {
         return leased
     }
 
-    /// Adds a snapshot, and with it its ancestors, to a lease.
-    package func hold(_ snapshot: String, of snapshotter: String, in lease: String) async throws {
-        var request = WireLeaseResource()
-        request.lease = lease
-        request.resource.id = snapshot
-        request.resource.type = "snapshots/\(snapshotter)"
-        try await perform("leases.v1.Leases/AddResource", request)
-    }
-
     /// Takes the snapshots of one snapshotter out of a lease. It keeps the rest.
     package func release(snapshotsOf snapshotter: String, from lease: String, except kept: Set<String> = [])
         async throws
