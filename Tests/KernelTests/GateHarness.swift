@@ -52,6 +52,11 @@ struct GateImage: Sendable {
         return GateImage(self, bootstrap: changed)
     }
 
+    /// The same files, with zeros after the end of the bootstrap.
+    func with(padding: Int) -> GateImage {
+        GateImage(self, bootstrap: bootstrap + [UInt8](repeating: 0, count: padding))
+    }
+
     private init(_ other: GateImage, configuration: String) {
         (bootstrap, index, indexFile, blob) = (other.bootstrap, other.index, other.indexFile, other.blob)
         let (old, new) = (SHA256.hash(Array("{}".utf8)), SHA256.hash(Array(configuration.utf8)))

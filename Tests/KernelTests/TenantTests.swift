@@ -133,6 +133,47 @@ struct TenantTests {
         #expect(try node.finish(fault, of: node.snapshotter) == 0)
     }
 
+    @Test func aLayerIsAddedWhileALargeNativeBootstrapIsChecked() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        let tree: String = try node.gate.scratch.makeDirectory("tree")
+        try File(path: tree + "/file", flags: O_CREAT | O_WRONLY).writeAll([UInt8](repeating: 1, count: 5000), at: 0)
+        let large: GateImage = try GateImage(tree: tree, in: node.gate.scratch).with(padding: 4 << 20)
+        try node.pull(small)
+        let fault = try node.stall(
+            .openImage(manifest: large.digest, mount: true, blobCount: 1),
+            [large.manifest, large.bootstrap, large.indexFile], of: node.agent, in: "big-bootstrap")
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
+        #expect(try node.finish(fault, of: node.agent) == 0)
+        #expect(node.names("images/\(large.digest.hex)/mnt") == ["file"])
+        let damaged: GateImage = try large.with(bootstrapByte: 1024)
+        let request = GateProtocol.Request.openImage(manifest: damaged.digest, mount: true, blobCount: 1)
+        #expect(node.errno(try node.agent.ask(request, damaged.files())) == EINVAL)
+    }
+
+    @Test func aViewIsMountedWhileAnothersMountStalls() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try [slow, small].forEach(node.pull)
+        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done && node.skeleton(1) == .ready)
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done && node.skeleton(2) == .ready)
+        let fault = try SystemCallFault(.stall, of: ["mkdir", "mkdirat"], inThreads: "view", of: try node.gate.child())
+        let texts = Monitor<[String]>([])
+        func read(_ name: String, of image: Image) throws {
+            let path: String = "\(node.gate.state)/gate/views/images/\(image.digest.hex)/fs/\(name)"
+            try LinuxSystem.Thread.start("reader") {
+                let text: String = TemporaryDirectory.text(of: path)
+                texts.withLock { $0.append(text) }
+            }.detach()
+        }
+        try read("slow", of: slow)
+        try #require(Wait.until(.seconds(20)) { fault.isReached })
+        try read("small", of: small)
+        #expect(Wait.until(.seconds(20)) { texts.withLock { $0 == ["small"] } })
+        fault.end()
+        #expect(Wait.until(.seconds(20)) { texts.withLock { $0.sorted() == ["slow", "small"] } })
+    }
+
     // MARK: Changes during a build
 
     @Test func aSnapshotThatIsRemovedDuringItsBuildLeavesNothing() throws {

@@ -41,10 +41,9 @@ import Testing
     }
 
     func add(to store: Store) throws -> StoredImage {
-        try store.images.add(
+        try store.images.addUnvalidated(
             SHA256.hash(manifest), manifest: try memory(manifest), bootstrap: try memory(bootstrap),
-            indexes: [try memory(index.caibx(sizes: (1, 2, 3)))]
-        ) { _, _ in }
+            indexes: [try memory(index.caibx(sizes: (1, 2, 3)))])
     }
 
     func write(_ number: Int, to blob: Blob) throws {
@@ -126,10 +125,9 @@ import Testing
         let evil = [UInt8](repeating: 66, count: 8192)
         let forged = try ChunkIndex(chunks: [(8192, SHA256.hash(evil))]).caibx(sizes: (1, 2, 3))
         let other = Self.manifest([bootstrap, Array("blob".utf8), forged])
-        let second = try store.images.add(
+        let second = try store.images.addUnvalidated(
             SHA256.hash(other), manifest: try memory(other), bootstrap: try memory(bootstrap),
-            indexes: [try memory(forged)]
-        ) { _, _ in }
+            indexes: [try memory(forged)])
         let (a, b) = (try #require(first.blobs.first), try #require(second.blobs.first))
         #expect(a.key.blob == b.key.blob)
         #expect(a.inode != b.inode)
@@ -143,10 +141,9 @@ import Testing
         try write(1, to: source)
         let shared = try ChunkIndex(chunks: [(8192, SHA256.hash(chunks[1]))]).caibx(sizes: (1, 2, 3))
         let other = Self.manifest([bootstrap, Array("blob2".utf8), shared])
-        let second = try store.images.add(
+        let second = try store.images.addUnvalidated(
             SHA256.hash(other), manifest: try memory(other), bootstrap: try memory(bootstrap),
-            indexes: [try memory(shared)]
-        ) { _, _ in }
+            indexes: [try memory(shared)])
         let target = try #require(second.blobs.first)
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 1 << 16, alignment: 4096)
         defer { buffer.deallocate() }
@@ -274,5 +271,17 @@ import Testing
         #expect(found.range == 8192..<12288)
         #expect(found.pid == 0)
         #expect(Monotonic.now.milliseconds(since: found.since) < 10_000)
+    }
+}
+
+extension ImageStore {
+    /// Adds an image whose bootstrap is any bytes with the right digest.
+    fileprivate func addUnvalidated(
+        _ digest: Digest, manifest: File, bootstrap: File, indexes: [File]
+    ) throws(StoreError) -> StoredImage {
+        let image: NativeImage = try addBlobs(of: digest, manifest: manifest, bootstrap: bootstrap, indexes: indexes)
+        return try add(image) { path throws(StoreError) in
+            try StoreFiles.copyChecked(bootstrap, to: path, limit: 1 << 20, digest: image.digests.bootstrap)
+        }
     }
 }

@@ -193,4 +193,20 @@ import Testing
         let error = #expect(throws: StoreError.self) { try files.eachEntry { _ in } }
         #expect(error?.isDamage == true)
     }
+
+    @Test func anotherImagesBlobIsCompletedBeforeTheLayerIsAdded() throws {
+        let store: Store = try open()
+        let draft = try store.layers.begin(layer)
+        try archive.withUnsafeBytes { try draft.append($0) }
+        let index: ChunkIndex = try draft.finish()
+        let sizes = ContentChunker.Parameters.standard
+        let file: [UInt8] = index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
+        let key = ResidencyMap.Key(blob: layer, index: SHA256.hash(file))
+        _ = try store.blobs.addBlob(key, index: try File.sealed(name: "index", file))
+        let blob: Blob = try store.blobs.blob(key)
+        #expect(!blob.isComplete)
+        store.layers.completeBlob(from: draft, index, turn: ImageTurn())
+        #expect(blob.isComplete && !store.layers.isUsable(layer))
+        #expect(try store.layers.add(draft, index) === blob)
+    }
 }

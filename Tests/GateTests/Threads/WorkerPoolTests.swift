@@ -101,6 +101,28 @@ import Testing
         #expect(Wait.until(.seconds(60)) { queues.busyKeys.isEmpty })
     }
 
+    @Test func allDraftsAndOffersLeaveAThreadForAnotherLayer() throws {
+        let (queues, barrier) = (SerialQueues<Int>("test", threads: LayerAdmin.maxThreads, capacity: 256), Barrier())
+        try queues.start()
+        defer { barrier.open() }
+        let taken = (0...16 + 16).map { layer in queues.add(layer) { _ in barrier.arrive(layer) } }
+        #expect(!taken.contains(false) && barrier.arrivals(33)?.count == 33)
+    }
+
+    @Test func aLockedKeyDelaysOnlyThoseWhoNeedIt() throws {
+        let (locks, barrier) = (KeyLocks<Int>(), Barrier())
+        func hold(_ keys: Set<Int>, as number: Int) throws {
+            try LinuxSystem.Thread.start("test") { locks.withLocks(keys) { barrier.arrive(number) } }.detach()
+        }
+        try hold([1], as: 0)
+        #expect(barrier.arrivals(1) == [0])
+        try hold([1, 2], as: 1)
+        try hold([2], as: 2)
+        #expect(barrier.arrivals(2) == [0, 2])
+        barrier.open()
+        #expect(barrier.arrivals(3) == [0, 2, 1])
+    }
+
     @Test func aStalledRequesterLeavesTheLastThreadToAnother() {
         let (pool, barrier) = (FairPool<String>("test", threads: 4), Barrier())
         for number in 0..<10 { pool.add(for: "stalled") { barrier.arrive(number) } }

@@ -9,6 +9,8 @@ struct BootstrapRecipe: Sendable {
         case merged(model: FileList?, isDeferred: Bool)
         /// The file system of one layer.
         case single(GateProtocol.SnapshotLayer)
+        /// The bootstrap that a native image brings. It is only copied and checked.
+        case native(NativeImage)
     }
 
     let kind: Kind
@@ -61,33 +63,59 @@ struct BuiltBootstrap: Sendable {
 /// Builds bootstraps without `ImageAdmin.turn`, since the maker of an image chooses how long that takes. A request that
 /// lacks one is carried out again from its beginning once it is built, so that all of its checks are current.
 final class BootstrapBuilds: Sendable {
-    /// Limit of compressed headers in a small build: about 50,000 files.
-    private static let maxSmallBytes: UInt64 = 1 << 20
+    /// Limit of a native bootstrap that is checked with the turn. It has about as many files as the first class.
+    static let maxQuickBytes: UInt64 = 4 << 20
 
     private let bootstraps: Bootstraps
-    /// An image gets one thread of each. There are few, since a build holds its tree in memory.
-    private let small = SerialQueues<Digest>("bootstraps", threads: 2, capacity: 256)
-    private let large = SerialQueues<Digest>("big-bootstrap", threads: 2, capacity: 256)
+    /// Classes by the bytes of headers, so that no build waits for a much longer one. A file has at least 512. An image
+    /// gets one thread of each class. There are few, since a build holds its tree in memory.
+    private let classes: [(limit: UInt64?, queues: SerialQueues<Digest>)] = [
+        (32 << 20, SerialQueues("bootstraps", threads: 2, capacity: 256)),
+        (256 << 20, SerialQueues("big-bootstrap", threads: 2, capacity: 256)),
+        (nil, SerialQueues("max-bootstrap", threads: 2, capacity: 256)),
+    ]
 
     init(store: Store, turn: ImageTurn) { bootstraps = Bootstraps(store: store, turn: turn) }
 
-    func start() throws(SystemError) {
-        try small.start()
-        try large.start()
-    }
+    func start() throws(SystemError) { for (_, queues) in classes { try queues.start() } }
 
-    /// Queues a build. `resume` is called on its thread, without the turn.
-    func add(_ recipe: BootstrapRecipe, _ resume: @escaping @Sendable (BuiltBootstrap) -> Void) throws(StoreError) {
-        let directory: StoreDirectory = bootstraps.store.directory
-        var bytes: UInt64 = 0
-        for layer in recipe.archives {
-            bytes += try attempt("layer \(layer.diffID)") { () throws(SystemError) in
-                try File(naming: directory.layer(layer.diffID).headersPath).size()
+    /// Queues a build, which each class passes to the next if it is too large. `resume` is called on its thread, without
+    /// the turn.
+    func add(
+        _ recipe: BootstrapRecipe, toClass number: Int = 0, _ resume: @escaping @Sendable (BuiltBootstrap) -> Void
+    ) throws(StoreError) {
+        let isQueued: Bool = classes[number].queues.add(recipe.image) { [self] _ in
+            let directory: StoreDirectory = bootstraps.store.directory
+            guard let limit: UInt64 = classes[number].limit, exceeds(limit, recipe) else {
+                return resume(
+                    BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in try bootstraps.build(recipe) })
+            }
+            do throws(StoreError) { try add(recipe, toClass: number + 1, resume) } catch {
+                resume(BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in throw error })
             }
         }
-        let isQueued: Bool = (bytes > Self.maxSmallBytes ? large : small).add(recipe.image) { [bootstraps] _ in
-            resume(BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in try bootstraps.build(recipe) })
-        }
         guard isQueued else { throw StoreError(.busy, "too many bootstraps are being built", errno: EAGAIN) }
+    }
+
+    /// The headers are decompressed up to the limit, since a megabyte can hold gigabytes of them.
+    private func exceeds(_ limit: UInt64, _ recipe: BootstrapRecipe) -> Bool {
+        struct Exceeded: Error {}
+        // A bootstrap has about an eighth of the bytes for a file.
+        if case .native(let image) = recipe.kind { return image.bootstrapSize > limit / 8 }
+        var bytes: UInt64 = 0
+        func count(_ more: UInt64) throws {
+            bytes += more
+            if bytes > limit { throw Exceeded() }
+        }
+        do {
+            for files in recipe.archives.map({ bootstraps.store.directory.layer($0.diffID) }) {
+                try count(try File(naming: files.headersPath).size())
+                try files.eachHeader { try count(UInt64($0.count)) }
+            }
+            return false
+        } catch {
+            // The build ends at any other error too, and reports it.
+            return error is Exceeded
+        }
     }
 }

@@ -23,6 +23,8 @@ struct Bootstraps {
                 throw StoreError(.busy, "layer \(layer.chain) is already on this node", errno: EEXIST)
             }
             return try StagedBootstrap(try single(recipe.layers, for: layer), in: store.directory)
+        case .native(let image):
+            return try StagedBootstrap(image.digests.bootstrap, in: store.directory, image.writeBootstrap)
         }
     }
 

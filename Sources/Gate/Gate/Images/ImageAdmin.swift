@@ -54,23 +54,25 @@ final class ImageAdmin: Sendable {
     private func perform(
         _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int, _ built: BuiltBootstrap?
     ) {
+        func answer(_ outcome: ImageOpener.Outcome) throws(StoreError) {
+            switch outcome {
+            case .opened(let image): outbox.send(.image(try reports.info(image)), number: number)
+            case .lacks(let recipe):
+                try builds.add(recipe) { [self] in carryOut(request, number, files, maxBlobs: maxBlobs, built: $0) }
+            }
+        }
         do throws(StoreError) {
             switch request {
             case .openImage(let digest, let mount, let blobCount):
                 if !mount, files.isEmpty, let partial = reports.info(ofPull: digest) {
                     return outbox.send(.image(partial), number: number)
                 }
-                let image = try opener.open(digest, files, blobCount: Int(blobCount), mount: mount)
-                outbox.send(.image(try reports.info(image)), number: number)
+                try answer(try opener.open(digest, files, blobCount: Int(blobCount), mount: mount, with: built))
             case .openNamed(let digest, let mount, let names):
-                let image = try opener.open(digest, files, blobCount: names.count, names: names, mount: mount)
-                outbox.send(.image(try reports.info(image)), number: number)
+                try answer(
+                    try opener.open(digest, files, blobCount: names.count, names: names, mount: mount, with: built))
             case .openOCIImage(let digest, let mount):
-                switch try opener.openOCIImage(digest, files, mount: mount, with: built) {
-                case .opened(let image): outbox.send(.image(try reports.info(image)), number: number)
-                case .lacks(let recipe):
-                    try builds.add(recipe) { [self] in carryOut(request, number, files, maxBlobs: maxBlobs, built: $0) }
-                }
+                try answer(try opener.openOCIImage(digest, files, mount: mount, with: built))
             case .openPull(let digest):
                 try pulls.open(digest, files)
                 outbox.send(.image(reports.state(of: digest)), number: number)

@@ -25,9 +25,10 @@ struct ImageOpener {
     /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
     /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
     func open(
-        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool
-    ) throws(StoreError) -> StoredImage {
-        do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
+        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool,
+        with built: BuiltBootstrap?
+    ) throws(StoreError) -> Outcome {
+        do throws(StoreError) { return .opened(try openKnown(digest, mount: mount)) } catch {
             if error.code != .notFound {
                 remover.forgetMisplaced()
                 guard error.isDamage, !store.live.isAlive(digest) else { throw error }
@@ -35,8 +36,15 @@ struct ImageOpener {
             }
             guard !files.isEmpty else { throw StoreError(.notFound, error.message, errno: ENOENT) }
         }
-        try add(digest, files, blobCount: blobCount, names: names)
-        return try openKnown(digest, mount: mount)
+        let image: NativeImage = try addBlobs(of: digest, files, blobCount: blobCount, names: names)
+        if let staged: StagedBootstrap = try built?.outcome(for: []).get() {
+            _ = try store.images.add(image, staged.move)
+        } else if image.bootstrapSize <= BootstrapBuilds.maxQuickBytes {
+            _ = try store.images.add(image, image.writeBootstrap)
+        } else {
+            return .lacks(BootstrapRecipe(kind: .native(image), image: digest, layers: []))
+        }
+        return .opened(try openKnown(digest, mount: mount))
     }
 
     private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
@@ -48,7 +56,9 @@ struct ImageOpener {
         return image
     }
 
-    private func add(_ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]?) throws(StoreError) {
+    private func addBlobs(
+        of digest: Digest, _ files: [File], blobCount: Int, names: [Digest]?
+    ) throws(StoreError) -> NativeImage {
         guard files.count == 2 + blobCount, blobCount <= Limits.maxBlobsPerImage else {
             throw StoreError(.manifestMismatch, "\(files.count) files for \(blobCount) blobs", errno: EINVAL)
         }
@@ -57,16 +67,8 @@ struct ImageOpener {
                 .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
         }
         try blobs.requireRoom(for: files[2...], besides: try store.imageCount())
-        _ = try store.images.add(
-            digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names,
-            validate: Self.validate)
-    }
-
-    /// Checks a bootstrap completely before the kernel sees it, since the kernel trusts what it mounts.
-    private static func validate(_ map: UnsafeRawBufferPointer, _ sizes: [UInt64]) throws(StoreError) {
-        do {
-            _ = try BootstrapValidator.validate(map, devices: sizes)
-        } catch { throw StoreError(.invalidBootstrap, "bootstrap rejected: \(error)", errno: EINVAL) }
+        return try store.images.addBlobs(
+            of: digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names)
     }
 
     // MARK: OCI images

@@ -12,6 +12,9 @@ import Synchronization
 final class LayerAdmin: Sendable {
     /// Limit of layers that are written at once. Each takes 7 to 10 MiB of memory, and its thread 2 MiB.
     private static let maxDrafts = 16
+    /// A request can take as long as its layer's maker chooses, so none waits for a thread: there is one for each draft,
+    /// for each of the 16 layers that chunkd offers at once, and as many for short requests.
+    static let maxThreads: Int = 3 * maxDrafts
     /// Limit of bytes of an archive in one request.
     private static let maxPiece = 16 << 20
     /// Bytes that are copied and hashed at once.
@@ -26,7 +29,7 @@ final class LayerAdmin: Sendable {
     private let log: GateLog
     /// The requests by their layers. Work that concerns no layer has the key nil.
     private let lanes: SerialQueues<Digest?> = SerialQueues(
-        "layers", threads: min(max(2, Processors.usable), maxDrafts), capacity: 256, bufferSize: stepSize)
+        "layers", threads: maxThreads, capacity: 256, bufferSize: stepSize)
     private let proofs: LayerProofs
     /// Layers that are being written. Only the jobs of its layer use a draft.
     private let drafts: Mutex<[Digest: any Draft]> = Mutex([:])
@@ -139,6 +142,7 @@ final class LayerAdmin: Sendable {
         {
             try reconcile(images.blobs.open(stored), with: index)
         }
+        images.store.layers.completeBlob(from: draft, index, turn: images.turn)
         // A removal that is under way would take a layer that no image names yet.
         try images.turn.withLock { _ throws(StoreError) in
             if let blob = try images.store.layers.add(draft, index) {

@@ -35,9 +35,10 @@ final class ImageViews: Sendable {
     private let state: Mutex<State> = Mutex(State())
     /// Whether lookups are answered; nil before the first attempt.
     private let isServing: Mutex<Bool?> = Mutex(nil)
-    /// Held during a mount or an unmount. Unmounting a writable overlay syncs its file system, so this is not the turn.
-    private let changing: Mutex<Void> = Mutex(())
-    private let unmounts = WorkerPool("view-unmounts", threads: 0...1, capacity: 256)
+    /// By snapshot: held during a mount or an unmount. Unmounting a writable overlay syncs its file system.
+    private let changing = KeyLocks<UInt64>()
+    /// Lookups and unmounts by name, since a view waits for its skeletons.
+    private let jobs = SerialQueues<String>("view-jobs", threads: 64, capacity: 256)
 
     init(_ store: Store, log: GateLog) {
         self.store = store
@@ -53,8 +54,11 @@ final class ImageViews: Sendable {
             do throws(SystemError) {
                 for path in [root, root + "/images"] { try Directory.create(path, mode: 0o700) }
                 let directory = try LinkDirectory(at: root + "/images", source: "chunkd-views")
+                try jobs.start()
                 try Thread.start("views") { [self] in
-                    directory.serve { name throws(SystemError) in try show(name, prepare) }
+                    directory.serve { name, reply in
+                        jobs.add(name) { [self] _ in reply { () throws(SystemError) in try show(name, prepare) } }
+                    }
                 }.detach()
                 isServing = true
             } catch {
@@ -97,7 +101,8 @@ final class ImageViews: Sendable {
         do throws(StoreError) {
             let skeletons: GateProtocol.SkeletonState = try prepare(view.stack)
             try attempt("mount a view") { () throws(SystemError) in
-                try changing.withLock { _ throws(SystemError) in
+                // A lower snapshot may still be the upper directory of a view that is being unmounted.
+                try changing.withLocks(Set(view.stack.lowers + [view.id])) { () throws(SystemError) in
                     // An unmount that failed has left it.
                     if !Mount.isMountPoint(place(view.id)) { try mount(view, skeletons) }
                     state.withLock { $0.mounted[view.id] = .now }
@@ -167,7 +172,7 @@ final class ImageViews: Sendable {
 
     /// Unmounts a view unless it is in use, and then calls `resume` on another thread. False when too many wait.
     func afterUnmount(of id: UInt64, _ resume: @escaping @Sendable () -> Void) -> Bool {
-        unmounts.add { [self] _ in
+        jobs.add("\(id)") { [self] _ in
             unmountUnused([id])
             resume()
         }
@@ -201,7 +206,7 @@ final class ImageViews: Sendable {
     }
 
     private func unmount(_ id: UInt64, lazily: Bool, unlessUsedAfter limit: Monotonic? = nil) {
-        changing.withLock { _ in
+        changing.withLocks([id]) {
             let target: String = place(id)
             // From now on, a lookup waits for the outcome.
             let lastUse: Monotonic? = state.withLock { $0.mounted.removeValue(forKey: id) }

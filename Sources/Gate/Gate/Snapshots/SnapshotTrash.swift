@@ -11,6 +11,8 @@ final class SnapshotTrash: Sendable {
     private let log: GateLog
     private let lane = JobThread("snapshot-trash", capacity: 1 << 16)
     private let next = Atomic<UInt64>(0)
+    /// Whether directories were moved to the top. They take no places in the queue, which one tree could fill otherwise.
+    private let hasMoved = Atomic(false)
     /// Prefix of the names that this process gives. It differs from those of earlier processes.
     private let prefix: String
 
@@ -25,7 +27,7 @@ final class SnapshotTrash: Sendable {
     func start() throws(SystemError) {
         // A tree that is removed meanwhile may be found here and again in the queue. The second time it is gone
         // already.
-        _ = lane.add { [self] in deleteAll() }
+        queue { [self] in deleteAll() }
         try lane.start()
     }
 
@@ -46,18 +48,21 @@ final class SnapshotTrash: Sendable {
             try retrying("renameat", name) { renameat(parent.descriptor, name, directory.descriptor, place) }
         } catch  where error.errno == ENOENT { return false } catch  where [ENOSPC, EDQUOT].contains(error.errno) {
             // btrfs without metadata space allows unlink(2), but not rename(2). chunksnap finds what is left of the tree.
-            _ = lane.add { [self] in delete(name, in: parent) }
+            queue { [self] in delete(name, in: parent) }
             return true
         }
-        queue(place)
+        queue { [self] in delete(place) }
         return true
     }
 
     private func place() -> String { prefix + "\(next.add(1, ordering: .relaxed).newValue)" }
 
-    private func queue(_ name: String) {
+    private func queue(_ deletion: @escaping @Sendable () -> Void) {
         // If the queue is full, the tree stays until the next start.
-        _ = lane.add { [self] in delete(name) }
+        _ = lane.add { [self] in
+            deletion()
+            while hasMoved.exchange(false, ordering: .relaxed) { deleteAll() }
+        }
     }
 
     private func deleteAll() {
@@ -89,7 +94,7 @@ final class SnapshotTrash: Sendable {
         let place = place()
         let directory = try opened()
         try retrying("renameat") { renameat(parent, name, directory.descriptor, place) }
-        queue(place)
+        hasMoved.store(true, ordering: .relaxed)
     }
 }
 

@@ -1,3 +1,4 @@
+import CLinux
 import ChunkCore
 import Glibc
 import Integrity
@@ -15,7 +16,7 @@ final class FileDraft: Draft, @unchecked Sendable {
 
     /// What an earlier draft has left is continued from a multiple of this, which is a whole number of pieces.
     private static let resumeUnit: UInt64 = 4 << 20
-    /// Bytes that one call of `resume` hashes, so that other layers get their turn.
+    /// Bytes that one call of `resume` hashes, so that chunkd gets an answer in time.
     private static let resumeStep: UInt64 = 64 << 20
 
     let layer: Digest

@@ -35,14 +35,12 @@ struct ImageStore {
         throw StoreError(.invalidLayer, "image \(image): layer \(blob.key.blob) is a model's file", errno: EINVAL)
     }
 
-    /// Adds an image from files that an unprivileged process handed over. Everything is copied, hashed from the copy
-    /// and checked against the manifest, which must hash to `digest`. `validate` gets the bootstrap's bytes and the raw
-    /// size of each device. `names` replace the digests of the blobs. They need no trust, since a blob's chunk index
-    /// decides on its bytes, and is a part of its key.
-    func add(
-        _ digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil,
-        validate: (UnsafeRawBufferPointer, [UInt64]) throws(StoreError) -> Void
-    ) throws(StoreError) -> StoredImage {
+    /// Begins to add an image from files that an unprivileged process handed over. Everything is copied, hashed from the
+    /// copy and checked against the manifest, which must hash to `digest`. `names` replace the digests of the blobs. They
+    /// need no trust, since a blob's chunk index decides on its bytes, and is a part of its key.
+    func addBlobs(
+        of digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil
+    ) throws(StoreError) -> NativeImage {
         let bytes = try attempt("read manifest of \(digest)") { () throws(SystemError) in
             try manifest.contents(limit: Limits.maxManifestSize)
         }
@@ -62,15 +60,18 @@ struct ImageStore {
         }
         var sizes: [UInt64] = []
         for (key, file) in zip(digests.blobs, indexes) { sizes.append(try blobs.addBlob(key, index: file)) }
-        return try addImage(digest, manifest: bytes) { directory throws(StoreError) in
-            let path = directory + "/bootstrap.erofs"
-            try StoreFiles.copyChecked(bootstrap, to: path, limit: Limits.maxBootstrapSize, digest: digests.bootstrap)
-            let copy = try attempt("open \(path)") { () throws(SystemError) in
-                try File(path: path, flags: O_RDONLY | O_NOFOLLOW)
-            }
-            try StoreFiles.withMapped(copy) { map throws(StoreError) in try validate(map, sizes) }
-            try Self.refuseFiles(among: try digests.blobs.map(blobs.blob), in: digest)
-            if names != nil { try Self.write(OCIImageRecord(built: digest, digests), in: directory) }
+        let size: UInt64 = try attempt("add image \(digest)") { () throws(SystemError) in try bootstrap.size() }
+        return NativeImage(
+            digest: digest, manifest: bytes, digests: digests, isNamed: names != nil, devices: sizes,
+            bootstrap: bootstrap, bootstrapSize: size)
+    }
+
+    /// Adds an image whose blobs are here. `place` puts its checked bootstrap at a path.
+    func add(_ image: NativeImage, _ place: (String) throws(StoreError) -> Void) throws(StoreError) -> StoredImage {
+        try addImage(image.digest, manifest: image.manifest) { directory throws(StoreError) in
+            try place(directory + "/bootstrap.erofs")
+            try Self.refuseFiles(among: try image.digests.blobs.map(blobs.blob), in: image.digest)
+            if image.isNamed { try Self.write(OCIImageRecord(built: image.digest, image.digests), in: directory) }
         }
     }
 
@@ -80,9 +81,7 @@ struct ImageStore {
         -> StoredImage
     {
         try addImage(parts.manifest, manifest: manifest) { directory throws(StoreError) in
-            try attempt("add image \(parts.manifest)") { () throws(SystemError) in
-                try bootstrap.move(to: directory + "/bootstrap.erofs")
-            }
+            try bootstrap.move(to: directory + "/bootstrap.erofs")
             try Self.write(parts, in: directory)
         }
     }

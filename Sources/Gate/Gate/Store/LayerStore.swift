@@ -43,14 +43,28 @@ struct LayerStore {
         return try blobs.blob(.init(blob: layer, index: index))
     }
 
+    private static func indexFile(_ index: ChunkIndex) -> [UInt8] {
+        let sizes = ContentChunker.Parameters.standard
+        return index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
+    }
+
+    /// Completes a finished draft's blob, if another image has brought it. That may copy gigabytes, so only opening the
+    /// blob takes the turn.
+    func completeBlob(from draft: any Draft, _ index: ChunkIndex, turn: ImageTurn) {
+        let key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(Self.indexFile(index)))
+        guard Directory.exists(directory.blob(key)) else { return }
+        // `add` tries again, and handles the error.
+        guard let blob: Blob = try? turn.withLock({ _ throws(StoreError) in try blobs.blob(key) }) else { return }
+        try? BlobStore.complete(blob, index, from: directory.layer(draft.layer).staged.path + "/data")
+    }
+
     /// Puts a finished draft in its place. Its blob, if it has data, is complete in memory, and not yet durable.
     func add(_ draft: any Draft, _ index: ChunkIndex) throws(StoreError) -> Blob? {
         defer { withExtendedLifetime(draft) {} }
         let temporary = directory.layer(draft.layer).staged.path
         var blob: Blob?
         if index.count > 0 {
-            let sizes = ContentChunker.Parameters.standard
-            let file = index.caibx(sizes: (min: sizes.min, average: sizes.average, max: sizes.max))
+            let file: [UInt8] = Self.indexFile(index)
             let key: ResidencyMap.Key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(file))
             try attempt("add layer \(draft.layer)") { () throws(SystemError) in
                 try StoreFiles.writeNew(temporary + "/index.caibx", file)

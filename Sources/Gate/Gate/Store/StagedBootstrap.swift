@@ -14,21 +14,30 @@ final class StagedBootstrap: Sendable {
 
     private var path: String { directory + "/bootstrap.erofs" }
 
-    init(_ bytes: [UInt8], isDeferred: Bool = false, in store: StoreDirectory) throws(StoreError) {
-        digest = SHA256.hash(bytes)
+    /// - Parameter write: writes the bootstrap with this digest to a path.
+    init(_ digest: Digest, in store: StoreDirectory, _ write: (String) throws(StoreError) -> Void) throws(StoreError) {
+        self.digest = digest
         directory = try attempt("write a bootstrap") { () throws(SystemError) in
             try Directory.createTemporary(StoreFiles.newPrefix + "bootstrap", in: store.root + "/images")
         }
+        try write(path)
         try attempt("write a bootstrap") { () throws(SystemError) in
-            try StoreFiles.writeNew(path, isDeferred ? Self.deferred : bytes)
             try File(path: path, flags: O_RDONLY | O_NOFOLLOW).writeBack()
+        }
+    }
+
+    convenience init(_ bytes: [UInt8], isDeferred: Bool = false, in store: StoreDirectory) throws(StoreError) {
+        try self.init(SHA256.hash(bytes), in: store) { path throws(StoreError) in
+            try attempt("write a bootstrap") { () throws(SystemError) in
+                try StoreFiles.writeNew(path, isDeferred ? Self.deferred : bytes)
+            }
         }
     }
 
     deinit { try? Directory.removeFlat(directory) }
 
-    func move(to target: String) throws(SystemError) {
-        try Directory.rename(path, to: target)
+    func move(to target: String) throws(StoreError) {
+        try attempt("add a bootstrap") { () throws(SystemError) in try Directory.rename(path, to: target) }
         rmdir(directory)
     }
 }

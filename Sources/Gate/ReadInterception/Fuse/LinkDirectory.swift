@@ -4,6 +4,9 @@ import LinuxSystem
 /// A directory that looks empty, and whose symbolic links `NAME -> ../NUMBER` appear when they are looked up. It does what
 /// autofs does, which not every kernel has. Only this process holds it, so after its end every lookup fails.
 package struct LinkDirectory: Sendable {
+    /// Answers a lookup with the number that `find` returns, or nil if there is no such link.
+    package typealias Reply = @Sendable (_ find: () throws(SystemError) -> UInt64?) -> Void
+
     private let requests: File
 
     private static let rootNode: UInt64 = 1
@@ -14,8 +17,8 @@ package struct LinkDirectory: Sendable {
         requests = made.requests
     }
 
-    /// Answers until the file system is gone. `find` returns the number for a name, or nil if there is no such link.
-    package func serve(_ find: (String) throws(SystemError) -> UInt64?) {
+    /// Answers until the file system is gone. `lookUp` replies later, on any thread, or returns false if it is busy.
+    package func serve(_ lookUp: (_ name: String, @escaping Reply) -> Bool) {
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
         defer { buffer.deallocate() }
         while true {
@@ -27,27 +30,40 @@ package struct LinkDirectory: Sendable {
                 return
             }
             guard let request: FuseRequest = next, request.wantsAnswer else { continue }
-            do throws(SystemError) {
-                let body: [UInt8] = try Self.answer(request, find)
-                _ = body.withUnsafeBytes { FuseChannel.send(request.unique, error: 0, $0, requests) }
-            } catch { FuseChannel.refuse(request.unique, error.errno, requests) }
+            let unique: UInt64 = request.unique
+            guard request.code == .lookup else {
+                send(unique) { () throws(SystemError) in try Self.answer(request) }
+                continue
+            }
+            let isTaken: Bool = lookUp(String(decoding: request.name, as: UTF8.self)) { find in
+                send(unique) { () throws(SystemError) in try Self.entry(try find()) }
+            }
+            if !isTaken { FuseChannel.refuse(unique, EAGAIN, requests) }
         }
     }
 
+    private func send(_ unique: UInt64, _ body: () throws(SystemError) -> [UInt8]) {
+        do throws(SystemError) {
+            _ = try body().withUnsafeBytes { FuseChannel.send(unique, error: 0, $0, requests) }
+        } catch { FuseChannel.refuse(unique, error.errno, requests) }
+    }
+
     /// The kernel may cache nothing, so that every use of a link is seen.
-    private static func answer(
-        _ request: FuseRequest, _ find: (String) throws(SystemError) -> UInt64?
-    ) throws(SystemError) -> [UInt8] {
+    private static func entry(_ number: UInt64?) throws(SystemError) -> [UInt8] {
+        guard let number else { throw SystemError(ENOENT, "lookup") }
+        var out = FuseWriter()
+        out.add(node: number + 2, nameFor: 0, attributes(of: number + 2), for: 0)
+        return out.bytes
+    }
+
+    private static func answer(_ request: FuseRequest) throws(SystemError) -> [UInt8] {
         var out = FuseWriter()
         switch request.code {
         case .start:
-            guard let answer = request.start(needed: [], wanted: []) else { throw SystemError(EPROTO, "start") }
-            return answer
-        case .lookup:
-            guard let number: UInt64 = try find(String(decoding: request.name, as: UTF8.self)) else {
-                throw SystemError(ENOENT, "lookup")
+            guard let answer = request.start(needed: [], wanted: [.parallelLookups]) else {
+                throw SystemError(EPROTO, "start")
             }
-            out.add(node: number + 2, nameFor: 0, attributes(of: number + 2), for: 0)
+            return answer
         case .attributes: out.add(attributes(of: request.node), for: 0)
         case .link: return target(of: request.node)
         case .openDirectory: out.fill(to: 16)

@@ -1,4 +1,5 @@
 import ChunkCore
+import Concurrency
 import ControlAPI
 import Glibc
 import Integrity
@@ -104,13 +105,13 @@ extension GateClient {
     }
 
     /// Offers a layer on the word of an indexer.
-    package func offerLayer(_ diffID: Digest, _ files: [File]) async throws(AgentError) -> OfferResult {
-        do throws(AgentError) { try await call(.offerLayer(diffID), descriptors: files) } catch {
-            if error.errno == EACCES { return .untrusted }
-            guard error.errno == EEXIST else { throw error }
-            return .present
+    package func offerLayer(_ diffID: Digest, _ files: [File], of repository: String) async throws -> OfferResult {
+        do {
+            try await offers.run(repository) { _ = try await call(.offerLayer(diffID), descriptors: files) }
+            return .taken
+        } catch let error as AgentError where [EACCES, EEXIST].contains(error.errno) {
+            return error.errno == EACCES ? .untrusted : .present
         }
-        return .taken
     }
 
     /// Removes layers that no image names, except for `kept`. Returns the bytes freed.

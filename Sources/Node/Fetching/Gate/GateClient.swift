@@ -41,6 +41,8 @@ package final class GateClient: Sendable {
     private let isStopped = Monitor(false)
     private let connection = Mutex<GateConnection?>(nil)
     private let refusal = Mutex(false)
+    /// The gate checks an offer for as long as the layer's maker chooses, and one image may have 128 ready.
+    let offers = KeyedSemaphore(each: 8, all: 16)
 
     /// Makes the client. `start` begins to connect.
     package init(path: String, isAbsent: Bool = false, arena: Arena, fetchQueue: FetchEventQueue, logger: Logger)

@@ -371,7 +371,7 @@ package struct LazyIndexLoader: Sendable {
             ]
             if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
             let checkpoints: [UInt8]? = try await pendingCheckpoints
-            switch try await node.gate.offerLayer(layer.diffID, files) {
+            switch try await node.gate.offerLayer(layer.diffID, files, of: request.reference.name) {
             case .untrusted: return .untrusted
             case .present: return .taken(attestation: try await attestation, isNew: false)
             case .taken:
