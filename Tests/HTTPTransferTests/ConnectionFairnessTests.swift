@@ -31,4 +31,13 @@ import Testing
         }
         #expect(started == [11, 20])
     }
+
+    @Test func aStalledRequesterLeavesHalfOfTheQueue() {
+        var budget = ConnectionBudget(limits: TransferLimits(bulkPerOrigin: 1, maxQueued: 4))
+        let other = ConnectionBudget.Lane(origin: "http://b", priority: .onDemand)
+        equal(submit(0..<4, for: "stalled", to: &budget), [0])
+        equal(budget.enqueue(4, other, for: "stalled"), true)
+        equal(budget.enqueue(5, other, for: "stalled"), false)
+        equal(submit(10..<12, for: "small", to: &budget), [10])
+    }
 }

@@ -89,6 +89,20 @@ import Testing
         #expect(many.count <= NameTable.maxNames)
     }
 
+    @Test func aSilentDomainLeavesHalfOfTheLookUps() {
+        var table = NameTable()
+        var running: [String] = []
+        for name in (0..<40).map({ "\($0).silent.example" }) + ["registry.small.example"] {
+            _ = table.ask(name, now: .zero)
+            if let next = table.next() { running.append(next) }
+        }
+        #expect(running == (0..<8).map { "\($0).silent.example" } + ["registry.small.example"])
+        table.end("registry.small.example", .success(["192.0.2.1"]), now: .zero)
+        equal(table.next(), nil)
+        table.end("0.silent.example", .failure(NameError("silence", isFinal: false)), now: .seconds(30))
+        equal(table.next(), "8.silent.example")
+    }
+
     @Test("only names are looked up, those of proxies in place of what is behind them")
     func hosts() {
         func host(_ url: String, proxy: String? = nil) -> String? {

@@ -32,22 +32,32 @@ package struct ConnectionBudget {
     private var lanes: [Lane: State] = [:]
     /// Ids waiting in all lanes.
     private(set) var waitingCount = 0
+    /// The same for each requester.
+    private var queued: [String: Int] = [:]
 
     package init(limits: TransferLimits) { self.limits = limits }
 
     /// True when no exchange runs or waits.
     var isIdle: Bool { lanes.isEmpty }
 
-    /// Puts an id at the end of its requester's queue; false when `maxQueued` ids wait already.
+    /// Puts an id at the end of its requester's queue; false when the requester has its share of waiting ids.
     package mutating func enqueue(_ id: UInt64, _ lane: Lane, for requester: String = "") -> Bool {
-        guard waitingCount < limits.maxQueued else { return false }
+        guard FairShare.admits(holding: queued[requester] ?? 0, free: 2 * limits.maxQueued - waitingCount) else {
+            return false
+        }
         if let position: Int = lanes[lane]?.waiting.firstIndex(where: { $0.requester == requester }) {
             lanes[lane]?.waiting[position].ids.append(id)
         } else {
             lanes[lane, default: State()].waiting.append((requester, [id]))
         }
-        waitingCount += 1
+        countWaiting(1, of: requester)
         return true
+    }
+
+    private mutating func countWaiting(_ change: Int, of requester: String) {
+        waitingCount += change
+        let count: Int = queued[requester, default: 0] + change
+        queued[requester] = count > 0 ? count : nil
     }
 
     /// Takes the next id of a lane that may start now, and counts it as running; nil when none waits or the budget is
@@ -65,7 +75,7 @@ package struct ConnectionBudget {
         if !queue.ids.isEmpty { state.waiting.append(queue) }
         state.held[queue.requester] = least + 1
         state.active += 1
-        waitingCount -= 1
+        countWaiting(-1, of: queue.requester)
         lanes[lane] = state
         return id
     }
@@ -83,8 +93,8 @@ package struct ConnectionBudget {
         guard var state = lanes[lane], let position: Int = state.waiting.firstIndex(where: { $0.ids.contains(id) })
         else { return false }
         state.waiting[position].ids.removeAll { $0 == id }
+        countWaiting(-1, of: state.waiting[position].requester)
         if state.waiting[position].ids.isEmpty { state.waiting.remove(at: position) }
-        waitingCount -= 1
         lanes[lane] = state.isIdle ? nil : state
         return true
     }

@@ -1,3 +1,5 @@
+import FairShare
+
 /// The addresses of host names. It decides when an answer is used as it is, when the name is looked up again, and when
 /// an exchange waits for the look-up.
 ///
@@ -15,7 +17,8 @@ struct NameTable {
     static let kept = Duration.seconds(86_400)
     /// After a failure an old answer is used for this long before the name is looked up again.
     static let pause = Duration.seconds(5)
-    /// Limit of threads in getaddrinfo(3). Each stays there for 10 to 30 s while a name server is silent.
+    /// Limit of threads in getaddrinfo(3). Each stays there for 10 to 30 s while a name server is silent, so
+    /// domains share them by `FairShare`.
     static let maxLookUps = 16
     /// Limit of names: registries, the hosts that they redirect to, and their token servers.
     static let maxNames = 1024
@@ -39,8 +42,9 @@ struct NameTable {
 
     private var entries: [String: Entry] = [:]
     /// Names that wait for a thread, in order.
-    private var queue: [String] = []
-    private var lookUps = 0
+    private var queue: [(name: String, domain: String)] = []
+    /// The domains of the running look-ups, by name.
+    private var lookUps: [String: String] = [:]
 
     /// Returns the answer for a name. Call `next` afterwards, which returns the names to look up.
     mutating func ask(_ name: String, now: Duration) -> Answer {
@@ -52,7 +56,7 @@ struct NameTable {
         if entry.asked == nil, !rests {
             makeRoom()
             entry.asked = now
-            queue.append(name)
+            queue.append((name, name.split(separator: ".").suffix(2).joined(separator: ".")))
         }
         entries[name] = entry
         guard isKnown else { return .wait(old: []) }
@@ -63,14 +67,18 @@ struct NameTable {
 
     /// Takes the next name to look up, if there is a free thread.
     mutating func next() -> String? {
-        guard lookUps < Self.maxLookUps, !queue.isEmpty else { return nil }
-        lookUps += 1
-        return queue.removeFirst()
+        guard
+            let position = FairShare.next(
+                of: queue.map(\.domain), running: Array(lookUps.values), slots: Self.maxLookUps)
+        else { return nil }
+        let (name, domain) = queue.remove(at: position)
+        lookUps[name] = domain
+        return name
     }
 
     /// Notes the end of a look-up.
     mutating func end(_ name: String, _ result: Result<[String], NameError>, now: Duration) {
-        lookUps -= 1
+        lookUps[name] = nil
         var entry = entries[name] ?? Entry()
         entry.asked = nil
         switch result {

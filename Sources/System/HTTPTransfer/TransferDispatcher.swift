@@ -47,7 +47,7 @@ final class TransferDispatcher: Sendable {
                 return TransferError(.invalidRequest, "this control already has an exchange")
             }
             guard state.budget.enqueue(submission.id, submission.lane, for: submission.request.requester) else {
-                return TransferError(.tooManyRequests, "\(setup.limits.maxQueued) requests are already queued")
+                return TransferError(.tooManyRequests, "too many requests are already queued")
             }
             // No exchange that waited before may start now, so only this one can.
             if state.budget.start(submission.lane) != nil {

@@ -66,7 +66,8 @@ package struct TransferLimits: Sendable, Equatable {
     package var onDemandPerOrigin: Int
     package var prefetchPerOrigin: Int
     package var bulkPerOrigin: Int
-    /// Exchanges waiting for a connection, all origins together. Further ones fail with `tooManyRequests`.
+    /// Exchanges of one requester that wait for a connection, all origins together. Further ones fail with
+    /// `tooManyRequests`. All requesters together have twice as many.
     package var maxQueued: Int
     /// Idle connections kept open, all origins together. Threads share them equally, but each may keep eight.
     package var maxIdleConnections: Int
