@@ -167,7 +167,7 @@ let package = Package(
         ours("TOMLReading", ["NodePlan", toml]),
         ours("HTTPTransfer", ["CCurl", "FairShare", "LinuxSystem", "PEMText", deque]),
         ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
-        ours("HTTPServing", ["LinuxSystem", http1, nioCore, nioPosix]),
+        ours("HTTPServing", ["FairShare", "LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
 
         // Gate: runs as root.

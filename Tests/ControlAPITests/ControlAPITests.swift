@@ -322,6 +322,8 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
         let pull = #"{"manifestDigest":"\#(FakeService.digest)","reference":"r/a:1"}"#
         #expect(try await fixture.exchange(post("/v1/container-pulls", pull))?.hasPrefix("HTTP/1.1 200") == true)
         #expect(try await fixture.exchange(post("/v1/volumes", body))?.hasPrefix("HTTP/1.1 429") == true)
+        let other: String? = try await fixture.exchange(post("/v1/volumes", #"{"reference":"r/a:1"}"#))
+        #expect(other?.hasPrefix("HTTP/1.1 200") == true, "the volumes of one owner lock out another's")
         #expect(try await fixture.client.stat() == FakeService.stat)
         await fixture.end()
         _ = try await open.value

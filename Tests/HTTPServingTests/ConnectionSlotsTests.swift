@@ -52,4 +52,17 @@ import Testing
         slots.leave(1)
         #expect(slots.count == 0 && slots.shed(1).isEmpty)
     }
+
+    @Test func aStalledAddressLeavesHalfOfTheSlotsAndTakesNoneOfAnother() {
+        var slots = ConnectionSlots<Int>(limit: 4, isPerAddress: true)
+        for id in 1...4 {
+            #expect(slots.enter(id, from: "stalled") == .free)
+            slots.note(id, isWaiting: false)
+        }
+        #expect(slots.enter(5, from: "stalled") == .full)
+        #expect(slots.enter(6, from: "small") == .free)
+        #expect(slots.enter(7, from: "stalled") == .full)
+        slots.note(1, isWaiting: true)
+        #expect(slots.enter(7, from: "stalled") == .insteadOf(1))
+    }
 }

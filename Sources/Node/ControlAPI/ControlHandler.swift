@@ -23,8 +23,8 @@ final class ControlHandler: ChannelInboundHandler {
     private let limits: ControlServerLimits
     private let refusal: ControlError?
     private let logger: Logger
-    /// Counts this connection as a pull of the named route. False if there are too many.
-    private let admitPull: (String) -> Bool
+    /// Counts this connection as a pull of the named route, for a requester. False if there are too many.
+    private let admitPull: (_ route: String, _ requester: String?) -> Bool
     private var state = State.waiting
     private var deadline: Scheduled<Void>?
     private var lastProgress: NIODeadline?
@@ -33,7 +33,7 @@ final class ControlHandler: ChannelInboundHandler {
 
     init(
         service: any ControlService, limits: ControlServerLimits, refusal: ControlError?, logger: Logger,
-        admitPull: @escaping (String) -> Bool
+        admitPull: @escaping (String, String?) -> Bool
     ) {
         self.admitPull = admitPull
         self.service = service
@@ -90,7 +90,10 @@ final class ControlHandler: ChannelInboundHandler {
         }
         var head: HTTPRequestHead = head
         if call.name == ControlRoute.containerPull || call.name == ControlRoute.volume {
-            guard admitPull(call.name) else {
+            // The call reports a body that is not valid.
+            let volume: VolumeRequest? =
+                call.name == ControlRoute.volume ? try? ControlJSON.decode(from: body, what: "volume") : nil
+            guard admitPull(call.name, volume?.owner) else {
                 return refuse(head, ControlError(.busy, "\(limits.pulls) pulls are open"), close: true)
             }
             // The connection's place is only for this call.

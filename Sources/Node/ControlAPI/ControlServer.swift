@@ -10,7 +10,8 @@ package struct ControlServerLimits: Sendable {
     /// connections is accepted, only to answer that the server is busy.
     package var connections = 32
     /// Limit of open pulls for containers: as many as containerd can have calls to chunksnap. They do not count as
-    /// `connections`, so they cannot lock out other clients. Volumes have as many again.
+    /// `connections`, so they cannot lock out other clients. The volumes of one owner have as many again,
+    /// and all volumes twice as many, since one pod can have any number.
     package var pulls: Int = 256
     /// Time from accepting a connection, or from the end of its last answer, to the last byte of a request.
     package var requestDeadline = TimeAmount.seconds(10)
@@ -53,7 +54,7 @@ package final class ControlServer: Sendable {
         let served = ServerConnections(limit: limits.connections)
         let refused = ServerConnections(limit: max(1, limits.connections))
         let pulls: ServerConnections = ServerConnections(limit: limits.pulls)
-        let volumes: ServerConnections = ServerConnections(limit: limits.pulls)
+        let volumes: ServerConnections = ServerConnections(limit: limits.pulls, isPerAddress: true)
         var flow = RequestFlowLimits(idle: limits.requestDeadline, stall: limits.requestDeadline)
         flow.request = limits.requestDeadline
         flow.takesBodies = true
@@ -72,7 +73,7 @@ package final class ControlServer: Sendable {
                     try RequestFlow.configure(channel, flow, refusal == nil ? served : refused)
                     try channel.pipeline.syncOperations.addHandler(
                         ControlHandler(service: service, limits: limits, refusal: refusal, logger: logger) {
-                            served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls)
+                            served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls, for: $1)
                         })
                 }
             }

@@ -9,6 +9,12 @@ package struct VolumeRequest: Codable, Hashable, Sendable {
         self.reference = reference
         self.credentials = credentials
     }
+
+    /// The registry, or `hf:`, with the first part of the repository's name.
+    var owner: String {
+        let parts: [Substring] = reference.split(separator: "/", maxSplits: 1)
+        return parts.count == 2 ? "\(parts[0])/\(parts[1].drop { $0 == "/" }.prefix { !"/:@?".contains($0) })" : ""
+    }
 }
 
 /// The contents of a volume's Secret.

@@ -9,7 +9,7 @@ extension ResponderPolicy {
     package static func downloads(maxBodyBytes: Int) -> ResponderPolicy {
         var policy = ResponderPolicy(
             maxConnections: 256, maxBodyBytes: maxBodyBytes, idle: .seconds(120), stall: .seconds(300))
-        // A pull is not interrupted for another one.
+        // A pull is not interrupted for another one. The limit of connections is then for each client address.
         policy.flow.displacesSlowClients = false
         return policy
     }

@@ -1,3 +1,5 @@
+import FairShare
+
 /// Limits the connections of a server, and shares its slots fairly. Pure value.
 ///
 /// When all are taken, a newcomer gets the slot of a connection that waits for its client: the one that has waited
@@ -19,19 +21,25 @@ package struct ConnectionSlots<ID: Hashable & Sendable>: Sendable {
     }
 
     private let limit: Int
+    private let isPerAddress: Bool
     private var slots: [ID: Slot] = [:]
     private var byAddress: [String: Int] = [:]
     private var turn: UInt64 = 0
 
-    package init(limit: Int) { self.limit = limit }
+    /// - Parameter isPerAddress: for connections that keep their slots for as long as a client chooses. Addresses then
+    ///   share twice the limit by `FairShare`.
+    package init(limit: Int, isPerAddress: Bool = false) { (self.limit, self.isPerAddress) = (limit, isPerAddress) }
 
     package var count: Int { slots.count }
 
     /// Adds a new connection, which waits for its client.
     package mutating func enter(_ id: ID, from address: String) -> Entry {
         var entry = Entry.free
-        if slots.count >= limit {
-            guard let loser else { return .full }
+        let held: Int = isPerAddress ? byAddress[address] ?? 0 : 0
+        if !FairShare.admits(holding: held, free: (isPerAddress ? 2 * limit : limit) - slots.count) {
+            guard let loser, let other = slots[loser], byAddress[other.address, default: 0] >= held else {
+                return .full
+            }
             leave(loser)
             entry = .insteadOf(loser)
         }

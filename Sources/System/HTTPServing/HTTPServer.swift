@@ -26,7 +26,8 @@ package final class HTTPServer: Sendable {
         onShortage: @escaping @Sendable () -> Void, prepare: (@Sendable (any Channel) throws -> Void)? = nil,
         makeHandler: @escaping @Sendable () -> any ChannelHandler
     ) async throws -> HTTPServer {
-        let connections = ServerConnections(limit: maxConnections, onLoss: onLoss)
+        let connections = ServerConnections(
+            limit: maxConnections, isPerAddress: !limits.displacesSlowClients, onLoss: onLoss)
         var bootstrap = bootstrap(group, connections, limits, onShortage, prepare, makeHandler)
         if let sendBuffer {
             bootstrap = bootstrap.childChannelOption(ChannelOptions.socketOption(.so_sndbuf), value: .init(sendBuffer))

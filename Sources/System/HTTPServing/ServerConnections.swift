@@ -19,9 +19,9 @@ package final class ServerConnections: Sendable {
     private let state: Mutex<State>
     private let onLoss: @Sendable (Loss) -> Void
 
-    /// `onLoss` is called on event loops and must not block.
-    package init(limit: Int, onLoss: @escaping @Sendable (Loss) -> Void = { _ in }) {
-        state = Mutex(State(slots: ConnectionSlots(limit: limit)))
+    /// `onLoss` is called on event loops and must not block. `ConnectionSlots` describes `isPerAddress`.
+    package init(limit: Int, isPerAddress: Bool = false, onLoss: @escaping @Sendable (Loss) -> Void = { _ in }) {
+        state = Mutex(State(slots: ConnectionSlots(limit: limit, isPerAddress: isPerAddress)))
         self.onLoss = onLoss
     }
 
@@ -29,10 +29,11 @@ package final class ServerConnections: Sendable {
 
     /// Gives a connection a slot; false when there is none. The connection keeps it until the channel closes or a
     /// newcomer gets it. A client that has disconnected already gets no slot.
-    package func admit(_ channel: any Channel) -> Bool {
+    /// - Parameter requester: counts in place of the client's address.
+    package func admit(_ channel: any Channel, for requester: String? = nil) -> Bool {
         guard channel.remoteAddress != nil || channel.localAddress?.port == nil else { return false }
         let id = ObjectIdentifier(channel)
-        let address = channel.remoteAddress?.ipAddress ?? ""
+        let address = requester ?? channel.remoteAddress?.ipAddress ?? ""
         let (isAdmitted, loser) = state.withLock { state -> (Bool, (any Channel)?) in
             switch state.slots.enter(id, from: address) {
             case .full: return (false, nil)
@@ -74,8 +75,8 @@ package final class ServerConnections: Sendable {
     }
 
     /// Moves a connection that is being answered to `other`, freeing its slot here. False if `other` is full.
-    package func transfer(_ channel: any Channel, to other: ServerConnections) -> Bool {
-        guard other.admit(channel) else { return false }
+    package func transfer(_ channel: any Channel, to other: ServerConnections, for requester: String? = nil) -> Bool {
+        guard other.admit(channel, for: requester) else { return false }
         other.note(channel, isWaiting: false)
         forget(ObjectIdentifier(channel))
         return true

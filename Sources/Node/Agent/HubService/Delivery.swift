@@ -22,14 +22,12 @@ final class SmallDelivery: Delivery {
     private let grant: HubGrant
     private let relay: HubRelay
     private let start: Int
-    private let share: MemoryShare
+    private let share: FairAllowance.Share
     private let download: SingleFlight<Int, [UInt8]>.Flight
     /// `early` came from the origin, before the file was verified.
     private let state: Mutex<(rest: Range<Int>, early: [UInt8])>
 
-    /// Nil if the allowance is used up.
-    init?(_ range: Range<UInt64>, of grant: HubGrant, _ relay: HubRelay, _ allowance: SharedAllowance) {
-        guard let share = MemoryShare(Int(grant.file.size), of: allowance) else { return nil }
+    init(_ range: Range<UInt64>, of grant: HubGrant, _ relay: HubRelay, _ share: FairAllowance.Share) {
         self.grant = grant
         self.relay = relay
         self.share = share
@@ -78,23 +76,4 @@ final class SmallDelivery: Delivery {
         }
         return content
     }
-}
-
-/// Bytes of an allowance, which are returned when this ends.
-final class MemoryShare: Sendable {
-    private let bytes: Int
-    private let allowance: SharedAllowance
-
-    /// Nil unless all of them are free.
-    init?(_ bytes: Int, of allowance: SharedAllowance) {
-        let share: Int = allowance.resize(0, to: bytes)
-        guard share == bytes else {
-            _ = allowance.resize(share, to: 0)
-            return nil
-        }
-        self.bytes = bytes
-        self.allowance = allowance
-    }
-
-    deinit { _ = allowance.resize(bytes, to: 0) }
 }

@@ -84,14 +84,12 @@ final class RelayedBody: StreamedBody {
 
     private let inbox = Inbox()
     private let task: Task<Void, Never>
-    private let share: MemoryShare
+    private let share: FairAllowance.Share
 
-    /// Nil if the allowance is used up.
-    init?(
-        _ range: Range<UInt64>, of grant: HubGrant, _ relay: HubRelay, _ allowance: SharedAllowance,
+    init(
+        _ range: Range<UInt64>, of grant: HubGrant, _ relay: HubRelay, _ share: FairAllowance.Share,
         onFailure: @escaping @Sendable (any Error) -> Void
     ) {
-        guard let share = MemoryShare(range.count, of: allowance) else { return nil }
         self.share = share
         task = Task { [inbox] in
             do {
@@ -129,12 +127,10 @@ final class RelayedBody: StreamedBody {
 /// A response in memory, which counts against an allowance until its client has taken it or left.
 final class MemoryBody: StreamedBody {
     private let bytes: [UInt8]
-    private let share: MemoryShare
+    private let share: FairAllowance.Share
     private let sent: Mutex<Int> = Mutex(0)
 
-    /// Nil if the allowance is used up.
-    init?(_ bytes: [UInt8], _ allowance: SharedAllowance) {
-        guard let share = MemoryShare(bytes.count, of: allowance) else { return nil }
+    init(_ bytes: [UInt8], _ share: FairAllowance.Share) {
         self.bytes = bytes
         self.share = share
     }

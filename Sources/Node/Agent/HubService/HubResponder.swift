@@ -22,9 +22,9 @@ struct HubResponder: HTTPResponder {
     private let images: ImageService
     private let clients: LocalClients
     /// For the listings and small files that clients have not taken yet.
-    private let memory = SharedAllowance(Int(HubListing.maxGitBytes))
+    private let memory = FairAllowance(each: Int(HubListing.maxGitBytes))
     /// For the ranges that are being relayed. Further ones wait for the download.
-    private let relayed = SharedAllowance(128 << 20)
+    private let relayed = FairAllowance(each: 128 << 20)
 
     init(_ images: ImageService) { (self.images, clients) = (images, LocalClients(disk: images.dependencies.disk)) }
 
@@ -70,7 +70,8 @@ struct HubResponder: HTTPResponder {
             }
             headers.append(("Link", "<\(next)>; rel=\"next\""))
         }
-        guard let body = MemoryBody(reply.body, memory) else { return Self.busy }
+        guard let share = memory.take(reply.body.count, for: call.addresses.client ?? "") else { return Self.busy }
+        let body = MemoryBody(reply.body, share)
         return ServerResponse(reply.status, headers: headers, body: .stream(body, length: UInt64(reply.body.count)))
     }
 
@@ -102,10 +103,12 @@ struct HubResponder: HTTPResponder {
     /// Nil if too much is waiting in memory.
     private func body(_ request: FileCall) async throws -> (any StreamedBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
+        let client: String = request.call.addresses.client ?? ""
         guard request.grant.file.digest != nil else {
             let end: ContinuousClock.Instant = .now + Self.memoryTimeout
             repeat {
-                if let small = SmallDelivery(request.bytes, of: request.grant, request.relay, memory) {
+                if let share = memory.take(Int(request.grant.file.size), for: client) {
+                    let small = SmallDelivery(request.bytes, of: request.grant, request.relay, share)
                     return try await FileBody(small, onFailure: onFailure)
                 }
                 try await Task.sleep(for: .milliseconds(50))
@@ -130,7 +133,8 @@ struct HubResponder: HTTPResponder {
                 // The download goes on for a while without its delivery.
                 _ = begin()
             }
-            if let body = RelayedBody(request.bytes, of: request.grant, request.relay, relayed, onFailure: onFailure) {
+            if let share = relayed.take(request.bytes.count, for: client) {
+                let body = RelayedBody(request.bytes, of: request.grant, request.relay, share, onFailure: onFailure)
                 do {
                     try await body.awaitBytes()
                     return body
