@@ -34,12 +34,12 @@ struct SeededCluster {
     /// Runs an agent during `body`. Node 0 is the seed, and keeps its state from one run to the next.
     func run(
         node number: Int, without downloads: [AgentFixture.Download] = [], hasBlobFiles: Bool = false,
-        isSupplier: Bool = false, _ change: (inout AgentSettings) throws -> Void = { _ in },
+        isHolder: Bool = false, _ change: (inout AgentSettings) throws -> Void = { _ in },
         _ body: (Node) async throws -> Void
     ) async throws {
         let fixture = number == 0 ? origin : try AgentFixture()
         if hasBlobFiles { fixture.gate.giveBlobFiles() }
-        let files = try await authority.files("node-\(number)", force: true, isSupplier: isSupplier)
+        let files = try await authority.files("node-\(number)", force: true, isHolder: isHolder)
         let port = number == 0 ? seedPort : try Ports.free()
         var settings = fixture.settings(without: downloads)
         settings.cluster.listen = AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port))

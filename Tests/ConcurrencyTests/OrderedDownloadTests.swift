@@ -30,6 +30,16 @@ struct OrderedDownloadTests {
         #expect(found == (0..<5).map { [$0, $0 * 10] })
     }
 
+    @Test func aDownloadEndsWhileAStalledOneHasTheWholeAllowance() async throws {
+        let extra = SharedAllowance(8)
+        #expect(extra.resize(0, to: 100) == 8)
+        var download = OrderedDownload(count: 5, guaranteed: 2, extra: extra) { $0 }
+        defer { download.close() }
+        var found: [Int] = []
+        while let piece = try await download.next(window: 50) { found.append(piece.value) }
+        #expect(found == Array(0..<5))
+    }
+
     @Test func closingAfterAFailureCancelsTheWindowAndReturnsTheAllowance() async {
         let extra = SharedAllowance(2)
         var download = OrderedDownload(count: 100, guaranteed: 2, extra: extra) { number in

@@ -23,6 +23,13 @@ import Testing
         }
     }
 
+    @Test func aStalledJobDelaysNoOther() async throws {
+        let (queue, isOver) = (try WorkQueue("test", threads: 2), Monitor(false))
+        defer { isOver.update { $0 = true } }
+        queue.post { _ = isOver.wait { $0 ? true : nil } }
+        #expect(await queue.run { 7 } == 7)
+    }
+
     @Test func oneThreadRunsJobsInOrder() async throws {
         let queue = try WorkQueue("test", threads: 1)
         let order = Monitor<[Int]>([])
