@@ -14,13 +14,13 @@ ROOT: Path = Path(__file__).resolve().parent.parent
 DIRECTORY: Path = Path(os.environ.get("CHUNKD_PROGRAMS") or ROOT / ".build/debug")
 
 
-def run(program: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run(program: str, *arguments: str, variables: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
     """Runs a program without the caller's settings, and with a fixed line width."""
     if not (DIRECTORY / program).exists():
         raise SystemExit(f"{DIRECTORY / program} is missing: run make build, or set CHUNKD_PROGRAMS")
     return subprocess.run(
         [DIRECTORY / program, *arguments],
-        env={"PATH": os.defpath, "COLUMNS": "100"},
+        env={"PATH": os.defpath, "COLUMNS": "100", **(variables or {})},
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,

@@ -1,9 +1,10 @@
-"""Checks which agent each node gets with mirrorOnly, mirror.nodes and retain. scripts/check-chart runs it."""
+"""Checks which agent each node gets with mirrorOnly, mirror.nodes and retain, and what the notes say. scripts/check-chart runs it."""
 
+import subprocess
 from typing import Any
 
 import yaml
-from helm import CHART, ROLE, Objects, expect, hook_events, node, pods_on, render, runs_on, template
+from helm import CHART, ROLE, APIServer, Objects, api_server, expect, hook_events, node, pods_on, render, runs_on, template
 
 HOOKS = "--set=hooks.enabled=true"
 
@@ -47,7 +48,34 @@ def check_holder_role() -> None:
             expect(any(name.startswith("chunkd-holders-") for _, name in objects), "a kubelet can make its node a holder")
 
 
+def notes(*options: str) -> str:
+    command = ["helm", "install", "chunkd", str(CHART), "--dry-run=client", *options]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout.partition("\nNOTES:\n")[2]
+
+
+def check_notes() -> None:
+    expect(notes().startswith("No image uses chunkd yet"), "the notes of an installation without a mode do not begin with that")
+    text = notes("--set=containerd.defaultSnapshotter=true,retain.size=1Gi,retain.nodes.label=pool")
+    expect(text.startswith("chunkd ") and "chunkd yet" not in text, "the notes overlook the snapshotter")
+    expect("retain.nodes.values is empty" in text, "the notes do not say that every node is a holder")
+
+
+def check_label_without_values() -> None:
+    """It is accepted only where no node gets the installer, or where the release has it already."""
+    label = "--set=mirror.nodes.label=pool"
+    expect("mirror.nodes.values" in template(None, CHART, label).stderr, "locked-down nodes get the installer")
+    mirrors = render(None, CHART, label, "--set=mirrorOnly=true")
+    expect(agents(mirrors, node({})) == ["mirror"], "mirrorOnly does not ignore mirror.nodes")
+    with api_server() as server:
+        APIServer.daemon_set = mirrors["DaemonSet", "chunkd"]
+        expect("mirror.nodes.values" in template(server, CHART, label).stderr, "an upgrade gives locked-down nodes the installer")
+        APIServer.daemon_set = render(None, CHART, label, "--set=mirror.nodes.values={a}")["DaemonSet", "chunkd"]
+        expect(agents(render(server, CHART, label), node({"pool": "a"})) == ["lazy"], "a pool cannot return to the snapshotter")
+
+
 def main() -> None:
+    check_notes()
+    check_label_without_values()
     check_holder_role()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
     for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),

@@ -26,6 +26,13 @@ def definitions(version: str) -> Registry[Any]:
 
 def violations(item: Any, version: str) -> list[str]:
     """`version` has the form 1.29."""
+    return violations_of_text(json.dumps(item), version)
+
+
+@functools.cache
+def violations_of_text(text: str, version: str) -> list[str]:
+    """Most objects are in several renderings."""
+    item = json.loads(text)
     # rbac.authorization.k8s.io/v1 becomes rbac-v1.
     group = re.sub(r"([.][^/]*)?/", "-", item["apiVersion"])
     schema = load(version, f"{item['kind'].lower()}-{group}")

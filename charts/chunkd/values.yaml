@@ -21,7 +21,8 @@ image:
 imagePullSecrets: []
 
 # -- Agent configuration; accepts every key in docs/reference/configuration.md. The chart adds the addresses, the
-# certificate files and the settings that `containerd` and `indexer` imply. Keys set here take precedence.
+# certificate files and the settings that `containerd` and `indexer` imply. Keys set here take precedence. Quote
+# `"off"`, which Helm otherwise reads as `false`.
 chunkd: {}
 #   quota: {highWater: 50GiB}
 #   registries:
@@ -51,7 +52,7 @@ mirror:
   nodes:
     # -- Node label that selects mirror-only nodes in a cluster whose other nodes are not.
     label: ""
-    # -- Values of that label.
+    # -- Values of that label. Required with the label, since all other nodes get the privileged installer.
     values: []
   # -- containerd's `config_path` on mirror-only nodes. If empty, nothing is written, and the node's own settings must
   # name the mirror.
@@ -64,8 +65,8 @@ mirror:
   port: 471
 
 retain:
-  # -- Disk space, such as `50GiB`, in which a node keeps its share of recently used images and models
-  # (`cluster.retain`). If empty, none. These nodes learn the names of private images.
+  # -- Disk space, such as `50GiB` or `50Gi`, in which a node keeps its share of recently used images and models
+  # (`cluster.retain`). If empty or 0, none. These nodes learn the names of private images.
   size: ""
   nodes:
     # -- Node label that selects the nodes with that space.

@@ -152,8 +152,8 @@ env:
   - {name: HOST_DIR, value: {{ .Values.gate.hostDir | quote }}}
   - {name: STATE_DIR, value: {{ include "chunkd.stateDir" . | quote }}}
   - {name: STATE_FOLLOWS_CONTAINERD, value: {{ not .Values.chunkd.stateDir | quote }}}
-  {{- with dig "quota" "minFree" "" .Values.chunkd }}
-  - {name: MIN_FREE_PERCENT, value: {{ ceil . | int64 | quote }}}
+  {{- with dig "quota" "minFree" "" .Values.chunkd | toString | trimSuffix "%" }}
+  - {name: MIN_FREE_PERCENT, value: {{ atoi . | quote }}}
   {{- end }}
   - {name: RUN_DIR, value: {{ include "chunkd.runDir" . | quote }}}
   {{- /* The API server drops an empty value, so kubectl would report a change at every apply. */}}

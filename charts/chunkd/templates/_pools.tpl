@@ -10,6 +10,26 @@
 {{- toYaml $pools -}}
 {{- end -}}
 
+{{/* Not empty if mirror.nodes has a label that selects no node. */}}
+{{- define "chunkd.lacksMirrorValues" -}}
+{{- include "chunkd.completeValues" . -}}
+{{- $nodes := .Values.mirror.nodes | default dict -}}
+{{- if and $nodes.label (not $nodes.values) (not .Values.mirrorOnly) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+Fails if such a label would give locked-down nodes the installer. A running release that has the installer may remove
+the last value, which returns that pool to the snapshotter.
+*/}}
+{{- define "chunkd.checkMirrorNodes" -}}
+{{- if include "chunkd.lacksMirrorValues" . -}}
+{{- $agents := lookup "apps/v1" "DaemonSet" .Release.Namespace (include "chunkd.fullname" .) | default dict -}}
+{{- if or (not $agents) (dig "spec" "template" "metadata" "annotations" "chunkd.dev/mirror-only" "" $agents) -}}
+{{- fail (printf "mirror.nodes.label is %s, but mirror.nodes.values is empty, so every node would get the privileged installer: list the values of the mirror-only nodes, or clear mirror.nodes.label" .Values.mirror.nodes.label) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The affinity rules of a pool, or of the remaining nodes. Argument: root, and pool. A node of both is mirror-only. */}}
 {{- define "chunkd.poolRules" -}}
 {{- $rules := list -}}

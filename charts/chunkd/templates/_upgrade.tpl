@@ -16,6 +16,7 @@ release are repeated here. scripts/check-chart fails if one that affects the out
     "laterHostsDirs" (list "/etc/docker/certs.d") -}}
 {{- $_ := set .Values "mirror" (mergeOverwrite $mirror (.Values.mirror | default dict)) -}}
 {{- $_ := set .Values "retain" (.Values.retain | default dict) -}}
+{{- if eq (toString .Values.retain.size) "0" }}{{ $_ := set .Values.retain "size" "" }}{{ end -}}
 {{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
 {{- $indexer := .Values.indexer | default dict -}}
 {{- if not (hasKey $indexer "repository") -}}

@@ -1,3 +1,5 @@
+{{- include "chunkd.checkSettings" . -}}
+{{- include "chunkd.checkMirrorNodes" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
