@@ -190,7 +190,7 @@ package struct LayerPuller: Sendable {
                 if isOwn || isHelping || waited < silence.limit { continue }
             } else {
                 // Behind its own downloads, it waits longer.
-                if waited < 2 * silence.limit, !queue.isCrowdedOut(layer.diffID, among: siblings) { continue }
+                if waited < silence.limit * 2, !queue.isCrowdedOut(layer.diffID, among: siblings) { continue }
                 if isOwn { flight.cancel() }
             }
             throw Blocked(description: "layer \(layer.diffID) is waiting for other downloads")
