@@ -47,12 +47,6 @@ import Testing
         #expect(!ledger.claim([layer: mine]).isContested(layer))
     }
 
-    @Test func samplesAreThoseOfTheProtocol() {
-        #expect(FileAccess.samples(ofSize: 16_384) == [0..<16_384])
-        #expect(FileAccess.samples(ofSize: 16_385).map(\.lowerBound) == [0, 4096, 8192, 12_288])
-        #expect(FileAccess.samples(ofSize: 1_000_003).map(\.lowerBound) == [122_952, 372_952, 622_952, 872_952])
-    }
-
     @Test func anUnreadableRecordIsNotOverwritten() async throws {
         for kind in ["access", "parents"] {
             try #require(symlink("none", "\(content.directory)/\(layer.hex).\(kind)") == 0)

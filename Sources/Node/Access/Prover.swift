@@ -91,7 +91,7 @@ package final class Prover: Sendable {
     }
 
     /// The middle of each quarter, since headers are easy to guess; or all of a small file.
-    private static func samples(ofSize size: UInt64) -> [Range<UInt64>] {
+    static func samples(ofSize size: UInt64) -> [Range<UInt64>] {
         guard size > sampleCount * sampleSize else { return [0..<size] }
         let part: UInt64 = size / sampleCount
         return (0..<sampleCount).map { number in
