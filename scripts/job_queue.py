@@ -76,6 +76,15 @@ def can_isolate() -> bool:
     return os.geteuid() == 0 and subprocess.run(["unshare", "--mount", "--net", "true"], capture_output=True, check=False).returncode == 0
 
 
+def upstream_release(signature: Path = Path("/proc/version_signature")) -> str:
+    """The running kernel's release. Ubuntu keeps its third number at 0, and ends this file with the upstream version."""
+    try:
+        found = re.search(r"\s(\d+\.\d+\.\d+)\s*$", signature.read_text())
+    except FileNotFoundError:
+        found = None
+    return found[1] if found else os.uname().release
+
+
 def chooses_fanotify(release: str) -> bool:
     """The rule of chunkgate's `auto`: docs/install/kernels.md."""
     version = tuple(int(part) for part in re.findall(r"\d+", release.partition("-")[0])[:3])
@@ -85,7 +94,7 @@ def chooses_fanotify(release: str) -> bool:
 def obstacle(needs: Needs) -> str | None:
     if needs != Needs.NOTHING and not can_isolate():
         return "needs root, with the right to create namespaces"
-    if needs == Needs.FANOTIFY and not chooses_fanotify(os.uname().release):
+    if needs == Needs.FANOTIFY and not chooses_fanotify(upstream_release()):
         return "needs a kernel on which chunkgate chooses fanotify, such as Linux 7.0.7"
     return None
 

@@ -21,16 +21,17 @@ jobs:
       image: swift:6.3.1-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
       - run: make deps-push image
       - name: Archive the image
         run: skopeo copy "oci:.build/image/chunkd:$(scripts/version)" "docker-archive:chunkd.tar:chunkd.test/chunkd:$(scripts/version)"
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: image
+          overwrite: true
           path: chunkd.tar
 
   cluster:
@@ -42,10 +43,10 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
           name: image
       - name: Start kind with two workers

@@ -22,6 +22,7 @@ jobs:
 
   build:
     strategy:
+      fail-fast: false
       matrix:
         include:
           - {architecture: amd64, runner: ubuntu-24.04}
@@ -33,7 +34,7 @@ jobs:
       image: swift:6.3.1-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -44,9 +45,10 @@ jobs:
       - run: make image packages IMAGE="$RUNNER_TEMP/out/image" PACKAGES="$RUNNER_TEMP/out/packages"
       - name: Collect the artifacts
         run: tar -C "$RUNNER_TEMP/out" -cf release.tar .
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ matrix.architecture }}
+          overwrite: true
           path: release.tar
           if-no-files-found: error
 
@@ -60,11 +62,13 @@ jobs:
       # cosign signs with the identity of this workflow.
       id-token: write
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
         with:
+          # After a rerun, the logs of the failed attempt are artifacts of this run too.
+          pattern: "{amd64,arm64}"
           path: .build/artifacts
       - name: Unpack the artifacts
         run: for directory in .build/artifacts/*; do tar -C "$directory" -xf "$directory/release.tar"; done
@@ -87,4 +91,7 @@ jobs:
             cp ".build/artifacts/$architecture/image.spdx.json" ".build/assets/chunkd-image-$architecture.spdx.json"
           done
           cat .build/artifacts/*/packages/SHA256SUMS >.build/assets/SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes .build/assets/*
+          # An interrupted attempt may have left the release with some of its files.
+          gh release view "$GITHUB_REF_NAME" >/dev/null || gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes
+          gh release upload "$GITHUB_REF_NAME" --clobber .build/assets/*
+          gh release edit "$GITHUB_REF_NAME" --draft=false

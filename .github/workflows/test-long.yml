@@ -20,28 +20,34 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: long, target: test-long}
-          - {name: containerd-2.3, target: test, containerd: 2.3.7, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
-          - {name: containerd-2.4, target: test, containerd: 2.4.2, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
-          - {name: containerd-2.3-slow, target: test-long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree}
-          - {name: containerd-2.4-slow, target: test-long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree}
+          - {name: long-1, tier: long, jobs: --part 1/8}
+          - {name: long-2, tier: long, jobs: --part 2/8}
+          - {name: long-3, tier: long, jobs: --part 3/8}
+          - {name: long-4, tier: long, jobs: --part 4/8}
+          - {name: long-5, tier: long, jobs: --part 5/8}
+          - {name: long-6, tier: long, jobs: --part 6/8}
+          - {name: long-7, tier: long, jobs: --part 7/8}
+          - {name: long-8, tier: long, jobs: --part 8/8}
+          - {name: containerd-2.3, tier: test, containerd: 2.3.7, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
+          - {name: containerd-2.4, tier: test, containerd: 2.4.2, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
+          - {name: containerd-2.3-slow, tier: long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree}
+          - {name: containerd-2.4-slow, tier: long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree}
     name: ${{ matrix.name }}
-    # The runner needs a kernel on which chunkgate chooses fanotify: see CONTRIBUTING.md.
-    runs-on: ${{ vars.TEST_RUNNER || 'ubuntu-latest' }}
+    runs-on: ubuntu-26.04
+    # GitHub allows six hours. Tests/Scripts/test_workflows.py fails when the long tier needs more parts.
     timeout-minutes: 330
     container:
       image: swift:6.3.1-bookworm
-      # The tests need the host's loop devices and root cgroup, and a /var/tmp that is not on overlayfs.
-      options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp
+      # The tests need the host's loop devices and root cgroup. /host is for prepare-host, and /disk for scripts/on-disk.
+      options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /:/host --volume /disk
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
           # The upgrade test builds an earlier release.
           fetch-depth: 0
+      - uses: ./.github/actions/prepare-host
       - uses: ./.github/actions/prepare
-      - name: Require cgroup v2
-        run: test "$(stat -f -c %T /sys/fs/cgroup)" = cgroup2fs
       - name: Download containerd
         if: matrix.containerd
         env:
@@ -55,14 +61,20 @@ jobs:
           sha256sum --check "$archive.sha256sum"
           tar -xzf "$archive"
           echo "CHUNKD_CONTAINERD=$PWD" >>"$GITHUB_ENV"
-      - run: make "$TARGET" JOBS="$SELECTED"
+      - name: Run the jobs
         env:
-          TARGET: ${{ matrix.target }}
-          SELECTED: ${{ matrix.jobs }}
+          TIER: ${{ matrix.tier }}
+          TARGET: ${{ matrix.tier == 'long' && 'test-long' || 'test' }}
+          SELECTION: ${{ matrix.jobs }}
+        run: |
+          read -ra selection <<<"$SELECTION"
+          selected=$(scripts/runner_jobs.py --tier "$TIER" "${selection[@]}")
+          scripts/on-disk /disk make "$TARGET" JOBS="$selected"
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: logs-${{ matrix.name }}
+          overwrite: true
           path: |
             .build/logs
             .build/fuzz/findings

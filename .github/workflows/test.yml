@@ -17,10 +17,10 @@ defaults:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 45
+    timeout-minutes: 90
     container: swift:6.3.1-bookworm
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
@@ -33,22 +33,27 @@ jobs:
           runuser -u developer -- env --unset CI HOME=/home/developer make check
 
   test:
-    # The runner needs a kernel on which chunkgate chooses fanotify: see CONTRIBUTING.md.
-    runs-on: ${{ vars.TEST_RUNNER || 'ubuntu-latest' }}
-    timeout-minutes: 90
+    runs-on: ubuntu-26.04
+    # .ci/run stops itself after 88 minutes, which leaves time to upload the logs.
+    timeout-minutes: 110
     container:
       image: swift:6.3.1-bookworm
-      # The tests need the host's loop devices and root cgroup, and a /var/tmp that is not on overlayfs.
-      options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /var/tmp
+      # The tests need the host's loop devices and root cgroup. /host is for prepare-host, and /disk for scripts/on-disk.
+      options: --privileged --init --cgroupns=host --volume /dev:/dev --volume /:/host --volume /disk
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
+      - uses: ./.github/actions/prepare-host
       - uses: ./.github/actions/prepare
-      - run: .ci/run
+      - name: Run .ci/run
+        run: |
+          selected=$(scripts/runner_jobs.py)
+          JOBS=$selected scripts/on-disk /disk .ci/run
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v6
         with:
           name: logs-test
+          overwrite: true
           path: .build/logs
           include-hidden-files: true

@@ -104,6 +104,13 @@ class QueueTests(unittest.TestCase):
         good, bad = ["7.0.7", "7.3.0-rc1", "6.18.30+deb14-amd64", "8.1"], ["7.0.0-28-generic", "6.19.10", "6.18.29", "6.1.0-40-amd64"]
         self.assertEqual([release for release in good + bad if job_queue.chooses_fanotify(release)], good)
 
+    def test_ubuntus_kernels_are_judged_by_their_upstream_version(self):
+        signature = self.directory / "version_signature"
+        self.assertEqual(job_queue.upstream_release(signature), os.uname().release)
+        for text, release in ("Ubuntu 7.0.0-1017.17-azure 7.0.14\n", "7.0.14"), ("Ubuntu 7.0.0-1017.17-azure\n", os.uname().release):
+            signature.write_text(text)
+            self.assertEqual(job_queue.upstream_release(signature), release)
+
     def test_job_names_are_unique(self):
         for tier in jobs.TIERS.values():
             self.assertEqual(len({job.name for job in tier}), len(tier))

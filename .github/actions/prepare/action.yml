@@ -8,9 +8,9 @@ runs:
       run: |
         apt-get update
         apt-get install -y --no-install-recommends make curl python3 bzip2
-        git config --global --add safe.directory "$GITHUB_WORKSPACE"
+        git config --system --add safe.directory "$GITHUB_WORKSPACE"
     # The tests get Kubernetes, Helm and the model clients from conda-forge.
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
