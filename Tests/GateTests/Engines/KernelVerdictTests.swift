@@ -46,6 +46,18 @@ import Testing
         #expect(verdict.engine(for: .fanotify) == .fanotify && verdict.allowsFileMounts)
     }
 
+    @Test(arguments: [
+        ("Ubuntu 7.0.0-38.38-generic 7.0.14\n", false), ("Ubuntu 7.0.0-38.38-generic 7.0.6\n", true),
+        ("Ubuntu 7.0.0-38.38-generic\n", true), ("Ubuntu 7.0.0-38.38-generic 7.1.9\n", true), ("Ubuntu", true),
+        ("", true),
+    ])
+    func ubuntusKernelsAreJudgedByTheirUpstreamVersion(signature: String, isAffected: Bool) {
+        let verdict = KernelVerdict(reads: .sound, release: "7.0.0-38-generic", signature: signature)
+        #expect(verdict.engine(for: .auto) == (isAffected ? .fuse : .auto))
+        let tested = KernelVerdict(reads: .shortSucceeds, release: verdict.release, signature: signature)
+        #expect(tested.engine(for: .auto) == .fuse, "the test has the last word")
+    }
+
     @Test func theMountProofNeedsAnEventAndAFailedRead() {
         #expect(MountProof.flaw(events: 2, succeeded: false, isAbsent: true) == nil)
         #expect(MountProof.flaw(events: 0, succeeded: false, isAbsent: true) == "raise no event")

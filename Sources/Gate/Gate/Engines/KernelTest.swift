@@ -19,7 +19,7 @@ enum KernelTest {
 
     static func run(log: GateLog) -> KernelVerdict {
         let began: Monotonic = .now
-        let verdict = KernelVerdict(reads: reads(), release: HostSystem.release)
+        let verdict = KernelVerdict(reads: reads(), release: HostSystem.release, signature: signature())
         let time: String = "\(Monotonic.now.milliseconds(since: began))"
         let mounts: String =
             verdict.allowsFileMounts ? "allowed" : verdict.hasUnsafeFileMounts ? "refused" : "unsupported"
@@ -35,6 +35,12 @@ enum KernelTest {
                 "fixed_in": defect.fixedIn ?? "",
             ])
         return verdict
+    }
+
+    /// Empty if it cannot be read. The release then decides, which is the safe choice.
+    private static func signature() -> String {
+        let bytes: [UInt8]? = try? File(path: "/proc/version_signature", flags: O_RDONLY).readToEnd(limit: 4096)
+        return String(decoding: bytes ?? [], as: UTF8.self)
     }
 
     /// Whether the kernel has an EROFS that can mount chunkd's images.

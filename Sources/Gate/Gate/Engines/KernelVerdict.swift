@@ -25,6 +25,8 @@ struct KernelVerdict: Equatable, Sendable {
     let reads: Reads
     /// As uname(2) gives it.
     let release: String
+    /// The text of `/proc/version_signature`, which only Ubuntu's kernels have.
+    var signature: String = ""
 
     var allowsFileMounts: Bool { reads == .sound }
     /// Whether the kernel may have file-backed mounts, and their readers could get zeros.
@@ -43,8 +45,16 @@ struct KernelVerdict: Equatable, Sendable {
 
     /// Law 30 is a race, which no short test can rule out. So the version decides.
     private var maySkipEvents: Bool {
-        guard let version = Self.version(of: release) else { return false }
+        guard let version = upstreamVersion else { return false }
         return (version >= (6, 14, 0) && version < (6, 18, 30)) || (version >= (6, 19, 0) && version < (7, 0, 7))
+    }
+
+    /// Ubuntu keeps the third number of a release at 0, and ends the signature with the upstream version.
+    private var upstreamVersion: (Int, Int, Int)? {
+        guard let own = Self.version(of: release) else { return nil }
+        let words: [Substring] = signature.split(whereSeparator: \.isWhitespace)
+        guard let upstream = words.last.flatMap({ Self.version(of: String($0)) }) else { return own }
+        return (upstream.0, upstream.1) == (own.0, own.1) ? upstream : own
     }
 
     /// Whether EROFS takes chunkd's block size. Before Linux 6.4 it must be the page size, which on arm64 can be larger.
