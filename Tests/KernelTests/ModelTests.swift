@@ -141,6 +141,25 @@ final class ModelTests {
         #expect(try client.counters()[.selfEvents] == 0)
     }
 
+    @Test func aSmallModelIsMountedWhileALargeOneIsSynced() throws {
+        let (weights, config) = ([UInt8](repeating: 1, count: 16 << 20), random.bytes(10))
+        let fault = try SystemCallFault(.stall, of: ["fdatasync"], inThreads: "sync", of: try gate.child())
+        try #require(try write(weights) == 0 && Wait.until(.seconds(20)) { fault.isReached })
+        let (large, small) = ([file("weights", weights)], [file("config", config)])
+        let manifest: [UInt8] = try FileList(files: large, archives: []).canonicalManifest()
+        let digest: Digest = SHA256.hash(manifest)
+        try #require(try code(.openOCIImage(manifest: digest, mount: false), [manifest, []]) == 0)
+        try #require(try write(config) == 0)
+        try client.send(.openOCIImage(manifest: digest, mount: true), number: 8)
+        try expectFiles(small, in: try mount(small))
+        #expect(!Mount.isMountPoint("\(gate.state)/gate/images/\(digest.hex)/mnt"))
+        fault.end()
+        let info: GateProtocol.ImageInfo = try client.event { event, number in
+            if number == 8, case .image(let info) = event { info } else { nil }
+        }
+        try expectFiles(large, in: info)
+    }
+
     @Test func wrongBytesLeaveNothing() throws {
         let content = file("", [1, 2, 3]).content
         for wrong: [UInt8] in [[], [1, 2], [1, 2, 4], [1, 2, 3, 0]] {

@@ -38,7 +38,7 @@ struct TenantTests {
         let snapshotter: GateClient
 
         /// The number of a request that is answered later.
-        private static let late: UInt32 = 77
+        static let late: UInt32 = 77
 
         init(state: String? = nil) throws {
             gate = try RunningGate(ScratchDirectory("tenants"), state: state)
@@ -74,6 +74,11 @@ struct TenantTests {
         func finish(_ fault: SystemCallFault, of client: GateClient) throws -> Int32 {
             fault.end()
             return try client.event { event, number in number == Self.late ? errno(event) : nil }
+        }
+
+        /// Whether the stalled request is answered.
+        func hasReplied(to client: GateClient) -> Bool {
+            (try? client.event(seconds: 0) { _, number in number == Self.late ? true : nil }) == true
         }
 
         func errno(_ event: GateProtocol.Event) -> Int32 {
@@ -121,6 +126,61 @@ struct TenantTests {
         #expect(node.text("images/\(small.digest.hex)/mnt/small") == "small")
         #expect(try node.finish(fault, of: node.agent) == 0)
         #expect(node.text("images/\(slow.digest.hex)/mnt/slow") == "slow")
+    }
+
+    @Test func aLayerIsAddedWhileAnothersSpaceIsFreed() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try [slow, small].forEach(node.pull)
+        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done && node.skeleton(1) == .ready)
+        let fault = try node.stall(.removeSnapshot(id: 1), of: node.snapshotter, at: "ftruncate", in: "admin")
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
+        #expect(node.text("lower/2/fs/small") == "small")
+        #expect(!node.hasReplied(to: node.snapshotter), "the space is not free yet")
+        #expect(try node.finish(fault, of: node.snapshotter) == 0)
+        #expect(node.names("blobs")?.count == 1)
+    }
+
+    /// Adds a layer, and holds the build of its skeleton. Nil if the pool's idle thread has ended before the build.
+    private func stallSkeleton(_ id: UInt64, on node: Node) throws -> SystemCallFault? {
+        let image = Image("slow \(id)")
+        try node.pull(image)
+        let layer = GateProtocol.SnapshotLayer(
+            id: id, chain: image.layer, manifest: image.digest, isRestored: true, below: [])
+        try #require(try node.snapshotter.ask(.addLayer(layer)) == Self.done)
+        try #require(node.errno(try node.snapshotter.ask(.mountLayers([id]))) == 0)
+        // This starts a thread of the pool, and builds nothing, since that layer is not mounted.
+        try #require(try node.skeleton(99) == .missing)
+        let fault = try? SystemCallFault(
+            .stall, of: ["mkdir", "mkdirat"], inThreads: "skeletons", of: node.gate.child())
+        guard let fault else { return nil }
+        try node.snapshotter.send(.awaitSkeletons(.init(lowers: [id]), mayWait: true), number: 78)
+        _ = Wait.until(.seconds(20)) { fault.isReached || node.names("lower/\(id)s") != nil }
+        if fault.isReached { return fault }
+        fault.end()
+        return nil
+    }
+
+    @Test func aLayerIsFoundWhileAnothersCanceledSkeletonEnds() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        try node.pull(small)
+        let unmounted = GateProtocol.SnapshotLayer(
+            id: 99, chain: small.layer, manifest: small.digest, isRestored: true, below: [])
+        try #require(try node.snapshotter.ask(.addLayer(unmounted)) == Self.done)
+        var (id, stalled): (UInt64, SystemCallFault?) = (0, nil)
+        while stalled == nil, id < 10 {
+            id += 1
+            stalled = try stallSkeleton(id, on: node)
+        }
+        let fault: SystemCallFault = try #require(stalled)
+        try node.snapshotter.send(.removeSnapshot(id: id), number: Node.late)
+        #expect(try node.snapshotter.ask(.findLayer(manifest: small.digest, chain: small.layer)) == Self.done)
+        #expect(!node.hasReplied(to: node.snapshotter), "the removal came first")
+        fault.end()
+        #expect(try node.snapshotter.event { event, number in number == 78 ? node.errno(event) : nil } == 0)
+        #expect(Wait.until(.seconds(20)) { node.names("lower")?.contains { $0.hasSuffix("\(id)s") } == false })
+        #expect(try node.agent.counters()[.skeletonErrors] ?? 0 == 0)
     }
 
     @Test func aSnapshotIsMeasuredAndSealedWhileAnotherIsMeasured() throws {

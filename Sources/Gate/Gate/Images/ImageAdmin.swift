@@ -14,18 +14,24 @@ final class ImageAdmin: Sendable {
     let reports: ImageReports
     let pulls: Pulls
     let builds: BootstrapBuilds
+    let cleanups: Cleanups
+    /// Sync large models before they are mounted.
+    let syncs: SerialQueues<Digest> = SerialQueues("model-syncs", threads: 4, capacity: 256)
+    private let syncer: Syncer
     private let outbox: Outbox
     private let log: GateLog
     let turn = ImageTurn()
 
     init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, _ context: EngineContext) {
         (self.store, self.blobs, outbox, log) = (store, blobs, context.outbox, context.log)
+        self.syncer = syncer
+        cleanups = Cleanups(turn: turn)
         taints = Taints(store: store, counters: context.counters, log: log)
         mounts = ImageMounts(
             store: store, blobs: blobs, engine: engine, syncer: syncer, counters: context.counters, log: log)
         remover = ImageRemover(
             store: store, blobs: blobs, mounts: mounts, engine: engine, supervisor: context.supervisor, syncer: syncer,
-            log: log
+            cleanups: cleanups, log: log
         )
         opener = ImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, log: log)
         reports = ImageReports(store: store, blobs: blobs, mounts: mounts, taints: taints, log: log)
@@ -40,25 +46,39 @@ final class ImageAdmin: Sendable {
     /// - Parameter refusal: called with the turn, before the request is carried out.
     func carryOut(
         _ request: GateProtocol.Request, _ number: Caller, _ files: [File], maxBlobs: Int,
-        built: BuiltBootstrap? = nil, refusal: () -> GateProtocol.Event? = { nil }
+        built: BuiltBootstrap? = nil, isSynced: Bool = false, refusal: () -> GateProtocol.Event? = { nil }
     ) {
         turn.withLock { isStopping in
             if isStopping { return outbox.send(.refused(EAGAIN, "chunkgate is stopping"), number: number) }
             if let refusal: GateProtocol.Event = refusal() { return outbox.send(refusal, number: number) }
-            // The next chunkd may have listed the images during the build, and would not know of this one.
-            if built != nil, outbox.hasSuccessor(number) { return }
-            perform(request, number, files, maxBlobs, built)
+            // The next chunkd may have listed the images during the build or the sync, and would not know of this one.
+            if built != nil || isSynced, outbox.hasSuccessor(number) { return }
+            perform(request, number, files, maxBlobs, built, isSynced: isSynced)
         }
     }
 
     private func perform(
-        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int, _ built: BuiltBootstrap?
+        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int, _ built: BuiltBootstrap?,
+        isSynced: Bool
     ) {
+        var opener: ImageOpener = self.opener
+        opener.isSynced = isSynced
+        func reply(afterRemoving remove: () throws(StoreError) -> UInt64) throws(StoreError) {
+            try cleanups.reply(
+                to: { () throws(StoreError) in .done(try remove()) },
+                with: { [outbox] in outbox.send($0, number: number) })
+        }
         func answer(_ outcome: ImageOpener.Outcome) throws(StoreError) {
             switch outcome {
             case .opened(let image): outbox.send(.image(try reports.info(image)), number: number)
             case .lacks(let recipe):
                 try builds.add(recipe) { [self] in carryOut(request, number, files, maxBlobs: maxBlobs, built: $0) }
+            case .unsynced(let digest, let open):
+                let isQueued: Bool = syncs.add(digest) { [self] _ in
+                    for blob in open { syncer.sync(blob) }
+                    carryOut(request, number, files, maxBlobs: maxBlobs, isSynced: true)
+                }
+                guard isQueued else { throw StoreError(.busy, "too many models are being synced", errno: EAGAIN) }
             }
         }
         do throws(StoreError) {
@@ -99,9 +119,9 @@ final class ImageAdmin: Sendable {
             case .verify(let handle, let first, let count):
                 outbox.send(try verification.verify(handle, first: Int(first), count: Int(count)), number: number)
             case .removeImage(let digest):
-                outbox.send(.done(try remover.remove(digest)), number: number)
+                try reply { () throws(StoreError) in try remover.remove(digest) }
             case .removeLayers:
-                outbox.send(.done(try remover.removeLayers(but: files.first)), number: number)
+                try reply { () throws(StoreError) in try remover.removeLayers(but: files.first) }
             case .bootstrapFile(let digest):
                 let file = try store.records.bootstrap(of: try fileSystem(ofLayer: digest) ?? digest)
                 outbox.send(.done(), number: number, file: file)

@@ -14,6 +14,8 @@ struct ImageOpener {
         case opened(StoredImage)
         /// The request must be repeated with this bootstrap.
         case lacks(BootstrapRecipe)
+        /// The request must be repeated after a sync of these blobs of a model.
+        case unsynced(Digest, [OpenBlob])
     }
 
     let store: Store
@@ -21,6 +23,8 @@ struct ImageOpener {
     let mounts: ImageMounts
     let remover: ImageRemover
     let log: GateLog
+    /// Whether the request is being repeated after `unsynced`.
+    var isSynced: Bool = false
 
     /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
     /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
@@ -28,7 +32,7 @@ struct ImageOpener {
         _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool,
         with built: BuiltBootstrap?
     ) throws(StoreError) -> Outcome {
-        do throws(StoreError) { return .opened(try openKnown(digest, mount: mount)) } catch {
+        do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             if error.code != .notFound {
                 remover.forgetMisplaced()
                 guard error.isDamage, !store.live.isAlive(digest) else { throw error }
@@ -44,16 +48,21 @@ struct ImageOpener {
         } else {
             return .lacks(BootstrapRecipe(kind: .native(image), image: digest, layers: []))
         }
-        return .opened(try openKnown(digest, mount: mount))
+        return try openKnown(digest, mount: mount)
     }
 
-    private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
+    private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> Outcome {
         let image = try blobs.load(digest)
         if mount, image.bootstrapSize == StagedBootstrap.deferred.count {
             throw StoreError(.notFound, "image \(digest) has no bootstrap yet", errno: ENOENT)
         }
+        if mount, !isSynced, image.isLargeModel, image.blobs.allSatisfy(\.isComplete),
+            !image.blobs.allSatisfy(\.isFullyCached), try !mounts.isMounted(digest)
+        {
+            return .unsynced(digest, image.blobs.map(blobs.open))
+        }
         if mount { try mounts.mount(image) }
-        return image
+        return .opened(image)
     }
 
     private func addBlobs(
@@ -78,7 +87,7 @@ struct ImageOpener {
     func openOCIImage(
         _ digest: Digest, _ files: [File], mount: Bool, with built: BuiltBootstrap?
     ) throws(StoreError) -> Outcome {
-        do throws(StoreError) { return .opened(try openKnown(digest, mount: mount)) } catch {
+        do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count >= 2 else {
                 throw error
             }
@@ -111,7 +120,7 @@ struct ImageOpener {
         let parts = OCIImageRecord(manifest: digest, config: config, bootstrap: bootstrap.digest, layers: layers)
         _ = try store.images.addOCIImage(parts, manifest: manifest, bootstrap: bootstrap)
         remover.newLayers.forget(where: Set(diffIDs).contains)
-        return .opened(try openKnown(digest, mount: mount))
+        return try openKnown(digest, mount: mount)
     }
 
     /// The layers of an OCI image for containers, from its manifest and config. Those in `wanted` must be here.

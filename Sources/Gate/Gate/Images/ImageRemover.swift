@@ -11,9 +11,10 @@ struct ImageRemover {
     let engine: any Engine
     let supervisor: SupervisorClient
     let syncer: Syncer
+    let cleanups: Cleanups
     let log: GateLog
     let newLayers: NewLayers = NewLayers()
-    /// Whether the space must be free on return, although chunkd and systemd may close their descriptors much later.
+    /// Whether the space must be free at the reply, although chunkd and systemd may close their descriptors much later.
     /// A peer that is being served then has to ask another source.
     var truncates: Bool = false
 
@@ -87,10 +88,10 @@ struct ImageRemover {
     }
 
     private func release(_ removal: (blobs: [RemovedBlob], bytes: UInt64)) throws(StoreError) -> UInt64 {
+        var truncated: [File] = []
+        defer { free(removal.blobs.compactMap(\.data), truncating: truncated) }
         for blob in removal.blobs {
-            if try release(blob), truncates {
-                tolerating("cannot free the space of a removed blob") { try blob.open?.data.truncate(to: 0) }
-            }
+            if try release(blob), truncates, let data: File = blob.open?.data { truncated.append(data) }
         }
         // A built image may keep the blob of a layer that has gone. There is nothing to prove any more.
         for open in blobs.all where open.blob.isAttested && !hasLayer(open.blob.key) {
@@ -98,6 +99,18 @@ struct ImageRemover {
             if open.blob.isFullyCached { syncer.markFullyCached(open) }
         }
         return removal.bytes
+    }
+
+    /// Frees the space of removed files without the turn, since that takes seconds for a large one.
+    private func free(_ removed: [File], truncating truncated: [File]) {
+        guard !removed.isEmpty || !truncated.isEmpty else { return }
+        // The job closes the files itself, since it may still exist when the reply is sent.
+        let open: Mutex<[File]> = Mutex(removed)
+        let job: @Sendable () -> Void = {
+            for file in truncated { tolerating("cannot free the space of a removed blob") { try file.truncate(to: 0) } }
+            open.withLock { $0 = [] }
+        }
+        if !cleanups.add(job) { job() }
     }
 
     private func hasLayer(_ key: ResidencyMap.Key) -> Bool {

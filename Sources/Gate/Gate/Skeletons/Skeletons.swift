@@ -48,6 +48,7 @@ final class Skeletons: Sendable {
 
     private let store: Store
     private let files: SkeletonFiles
+    private let cleanups: Cleanups
     private let counters: GateCounters
     private let log: GateLog
     private let inodes: InodeBudget
@@ -56,7 +57,8 @@ final class Skeletons: Sendable {
     private let largePool = FairPool<Digest?>("big-skeleton", threads: 2)
     private let state = Monitor(State())
 
-    init(store: Store, trash: SnapshotTrash, counters: GateCounters, log: GateLog) {
+    init(store: Store, trash: SnapshotTrash, cleanups: Cleanups, counters: GateCounters, log: GateLog) {
+        self.cleanups = cleanups
         self.store = store
         self.counters = counters
         self.log = log
@@ -235,6 +237,8 @@ final class Skeletons: Sendable {
 
     /// A refusal costs nothing, so the next request checks again, and only the first is reported.
     private func noteFailure(of name: SkeletonName, _ error: any Error, hasBegun: Bool) {
+        // A canceled skeleton may be wanted again by now, and the next request builds it.
+        guard (error as? SystemError)?.errno != ECANCELED else { return }
         let isReported: Bool = state.withLock { state in
             guard state.sources[name] != nil, state.isSupported != false else { return false }
             var failure: Failure = state.failures[name] ?? Failure()
@@ -255,23 +259,33 @@ final class Skeletons: Sendable {
     /// Removes a skeleton that containerd no longer needs, now or when its file system has ended.
     func release(_ name: SkeletonName) {
         let isWriting: Bool = state.withLock { state in
-            state.sources[name] = nil
             state.failures[name] = nil
-            return state.begun.contains(name)
+            guard let source = state.sources.removeValue(forKey: name), state.begun.contains(name) else { return false }
+            state.released[name] = source.image
+            return true
         }
-        if isWriting {
-            // A build ends within one batch. One that hangs on a frozen disk is removed at the next start.
-            let ended = Monitor(false)
-            afterBuild(of: name) { ended.update { $0 = true } }
-            _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
-        }
+        if isWriting { return removeAfterBuild(name) }
         let record: SkeletonRecord? = tolerating("cannot read a skeleton") { try files.record(of: name) }
         guard let image: Digest = record?.image else { return }
         state.withLock { $0.released[name] = image }
         removeIfUnused(name, of: image)
     }
 
+    /// A canceled build ends within one batch. If it hangs on a frozen disk, or the queue is full, `maintain` removes its
+    /// skeleton.
+    private func removeAfterBuild(_ name: SkeletonName) {
+        _ = cleanups.add { [self] in
+            let ended = Monitor(false)
+            afterBuild(of: name) { ended.update { $0 = true } }
+            _ = ended.wait(until: Monotonic.now.adding(milliseconds: 5000)) { $0 ? true : nil }
+            cleanups.turn.withLock { _ in
+                if let image: Digest = state.withLock({ $0.released[name] }) { removeIfUnused(name, of: image) }
+            }
+        }
+    }
+
     private func removeIfUnused(_ name: SkeletonName, of image: Digest) {
+        guard !state.withLock({ $0.begun.contains(name) }) else { return }
         let isAlive: Bool = Directory.exists(store.directory.image(image)) && store.live.isAlive(image)
         guard !isAlive, tolerating("cannot remove a skeleton", { try files.remove(name) }) != nil else { return }
         state.withLock { state in

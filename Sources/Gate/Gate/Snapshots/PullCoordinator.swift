@@ -61,7 +61,10 @@ final class PullCoordinator: Sendable {
         images.turn.withLock { isStopping in
             guard !isStopping else { return answer(.refused(EAGAIN, "chunkgate is stopping")) }
             do throws(StoreError) {
-                guard case .addLayer(let layer) = request else { return answer(try perform(request)) }
+                guard case .addLayer(let layer) = request else {
+                    return try images.cleanups.reply(
+                        to: { () throws(StoreError) in try perform(request) }, with: answer)
+                }
                 guard let recipe: BootstrapRecipe = try layers.add(layer, with: built) else { return answer(.done()) }
                 try images.builds.add(recipe) { [self] in carryOut(request, answer, built: $0) }
             } catch {

@@ -196,7 +196,7 @@ final class SnapshotLayers: Sendable {
 
     // MARK: Removing
 
-    /// Removes a snapshot. Its space is free on return, unless the kernel still uses the layer.
+    /// Removes a snapshot. Its space is free at the reply, unless the kernel still uses the layer.
     func remove(_ id: UInt64) throws(StoreError) {
         guard let image: Digest = links.image(of: id) else { return }
         try attempt("remove snapshot \(id)") { () throws(SystemError) in try links.unlink(id) }

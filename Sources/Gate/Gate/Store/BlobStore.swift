@@ -9,6 +9,8 @@ struct RemovedBlob: Sendable {
     let keptNames: [String]
     /// The blob, if it was open in this process.
     let open: Blob?
+    /// Its data file, whose space stays allocated until this is closed.
+    var data: File? = nil
 }
 
 /// The blobs on disk, each opened once. Thread-safe.

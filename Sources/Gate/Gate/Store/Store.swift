@@ -106,8 +106,11 @@ struct Store {
         var bytes: UInt64 = 0
         for name in unnamed.sorted() {
             let path: String = "\(directory.root)/blobs/\(name)"
+            // Without this descriptor, the removal itself frees the space.
+            let data: File? = try? File(naming: path + "/data")
             if Directory.exists(path) { bytes += try StoreFiles.removeDirectory(path) }
             removed.append(blobs.forget(name))
+            removed[removed.count - 1].data = data
         }
         return (removed, bytes)
     }

@@ -71,7 +71,8 @@ final class GateCore: Sendable {
         layers = LayerAdmin(
             images: images, syncer: syncer, hashing: options.hashing, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(supervisor: supervisor)
-        let skeletons = Skeletons(store: store, trash: snapshots.trash, counters: counters, log: log)
+        let skeletons = Skeletons(
+            store: store, trash: snapshots.trash, cleanups: images.cleanups, counters: counters, log: log)
         snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
         containerImages = PullCoordinator(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
@@ -86,6 +87,8 @@ final class GateCore: Sendable {
         try snapshots.start()
         try admin.start()
         try images.builds.start()
+        try images.cleanups.start()
+        try images.syncs.start()
         try searches.start()
         try layers.start()
         for loop in engine.loops { try loop.start(log: log) }
