@@ -50,6 +50,9 @@ final class ScriptedHost: SnapshotHost {
         /// An image comes when the caller has gone.
         var isSlow = false
         var hasSeenLeaving = false
+        /// No image comes while this is set.
+        var isStalled = false
+        var stalledPulls: Int = 0
     }
     let state = Mutex(State())
     private static let lastSeal = Atomic<UInt64>(1)

@@ -1,6 +1,7 @@
 import ChunkCore
 @testable import Snapshotter
 import Synchronization
+import TestSupport
 
 extension ScriptedHost {
     func endPull(of manifest: Digest) async {}
@@ -9,6 +10,10 @@ extension ScriptedHost {
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }
+        if state.withLock({ $0.isStalled }) {
+            state.withLock { $0.stalledPulls += 1 }
+            _ = await Wait.eventually(.seconds(60)) { self.state.withLock { !$0.isStalled } }
+        }
         if state.withLock({ $0.isSlow }) {
             // A slow pull, which the caller's departure ends early.
             let hasLeft = await Caller.waits { (try? await Task.sleep(for: .seconds(10))) == nil }

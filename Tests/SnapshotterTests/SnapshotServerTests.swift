@@ -129,6 +129,32 @@ struct SnapshotServerTests {
         }
     }
 
+    @Test func aSnapshotIsCommittedWhileAnotherCallWaitsForAPull() async throws {
+        let rig = try Rig()
+        let image = rig.addImage(10)
+        rig.host.state.withLock { $0.isStalled = true }
+        try await serving(rig) { client in
+            let pull = Task {
+                try await client.prepare(
+                    .with {
+                        $0.key = "slow"
+                        $0.labels = image.labels[0]
+                    })
+            }
+            try #require(await Wait.eventually(.seconds(20)) { rig.host.state.withLock { $0.stalledPulls == 1 } })
+            _ = try await client.prepare(.with { $0.key = "a" })
+            _ = try await client.commit(
+                .with {
+                    $0.key = "a"
+                    $0.name = "A"
+                })
+            #expect(try await client.stat(.with { $0.key = "A" }).info.kind == .committed)
+            #expect(rig.host.state.withLock { $0.layers.isEmpty })
+            rig.host.state.withLock { $0.isStalled = false }
+            _ = await pull.result
+        }
+    }
+
     /// Requests that the tests' own client never sends.
     static let broken: [(String, [UInt8], RPCError.Code)] = [
         ("Stat", [], .invalidArgument),
