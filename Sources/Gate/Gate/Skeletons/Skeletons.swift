@@ -271,8 +271,8 @@ final class Skeletons: Sendable {
         removeIfUnused(name, of: image)
     }
 
-    /// A canceled build ends within one batch. If it hangs on a frozen disk, or the queue is full, `maintain` removes its
-    /// skeleton.
+    /// A canceled build ends within one batch. If it hangs on a frozen disk, or the queue is full, `maintain` removes
+    /// its skeleton.
     private func removeAfterBuild(_ name: SkeletonName) {
         _ = cleanups.add { [self] in
             let ended = Monitor(false)
