@@ -29,6 +29,7 @@ import Testing
             }
             let offer: IndexProtocol.Offer = try OCIJSON.decode(IndexProtocol.Offer.self, from: body)
             offers.withLock { $0.append(offer) }
+            // Stands for an indexer that never answers.
             if offer.reference.contains("stalled") { try await Task.sleep(for: .seconds(600)) }
             let states: [IndexProtocol.LayerState] = offer.layers.map { $0.canUpload ? .upload : .wait }
             return (200, try OCIJSON.encode(states))
