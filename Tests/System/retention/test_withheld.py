@@ -71,7 +71,8 @@ def test_manifest_from_an_open_mirror(pools, kind):
         if kind == "oci":
             pools.check_not_downloaded(*image.layers, nodes=2)
         holder.containerd.remove_all()
-        eventually("it is only retained again", (holder.state / "gate/images" / image.manifest.removeprefix("sha256:") / "withheld").exists, bool)
+        marker = holder.state / "gate/images" / image.manifest.removeprefix("sha256:") / "withheld"
+        eventually("it is only retained again", marker.exists, bool)
         check_refused(holder, image.reference)
 
 
