@@ -18,11 +18,15 @@ package final class SpoolTable: Sendable {
     /// Time for which pieces are kept after their last use.
     private static let keptFor = Duration.seconds(600)
 
+    private struct WeakSpool { weak var value: LayerSpool? }
+
     private let cluster: ClusterNode?
     package let budget: SpaceBudget
     /// Whether layers are kept for the indexer, even if no peer can use them.
     private let keepsAll: Bool
     private let spools: Mutex<[WireID: LayerSpool]> = Mutex([:])
+    /// Also those that were dropped. A task that still refers to one keeps its file on the disk.
+    private let alive: Mutex<[WeakSpool]> = Mutex([])
     private let changes = Signal()
 
     package init(cluster: ClusterNode?, budget: SpaceBudget, keepsAll: Bool = false) {
@@ -87,6 +91,7 @@ package final class SpoolTable: Sendable {
                 // If two manifests give different sizes for the blob, one of them is wrong.
                 spool = known.table.blob.size == blob.size ? known : make(nil)
             }
+            if spools[spool.parts.id] !== spool { alive.withLock { [spool] in $0.append(WeakSpool(value: spool)) } }
             spool.begin(use)
             spools[spool.parts.id] = spool
             return spool
@@ -135,12 +140,14 @@ package final class SpoolTable: Sendable {
     /// Forgets a spool, unless it is in use.
     package func drop(_ spool: LayerSpool) { _ = drop { other, _ in other === spool } }
 
-    /// Runs every few seconds.
+    /// Runs every few seconds. Below `quota.minFree`, every spool gives up its file, whoever still uses or keeps it.
     package func maintain() {
         dropExpired()
-        for spool in spools.withLock({ Array($0.values) }) where spool.unusedSince == nil {
-            spool.source.work.post { spool.yieldToFullDisk() }
+        let all: [LayerSpool] = alive.withLock { alive in
+            alive.removeAll { $0.value == nil }
+            return alive.compactMap(\.value)
         }
+        for spool in all { spool.source.work.post { spool.yieldToFullDisk() } }
     }
 
     /// Forgets the spools that were last used long ago, or before too many others.
