@@ -103,7 +103,7 @@ package final class Prover: Sendable {
     private static func sample(_ file: FileList.File, at origin: Reference, _ registry: RegistryClient) async throws
         -> [UInt8]
     {
-        let blob: Descriptor = Descriptor(mediaType: "", digest: file.digest, size: file.size)
+        let blob = Descriptor(mediaType: "", digest: file.digest, size: file.size)
         let parts: [[UInt8]] = try await samples(ofSize: file.size).concurrentMap { range in
             if let data = file.data { return data }
             return try await registry.blob(blob, range: range, of: origin, bypassingCaches: false)

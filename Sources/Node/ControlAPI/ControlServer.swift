@@ -54,7 +54,7 @@ package final class ControlServer: Sendable {
         let served = ServerConnections(limit: limits.connections)
         let refused = ServerConnections(limit: max(1, limits.connections))
         let pulls: ServerConnections = ServerConnections(limit: limits.pulls)
-        let volumes: ServerConnections = ServerConnections(limit: limits.pulls, isPerAddress: true)
+        let volumes = ServerConnections(limit: limits.pulls, isPerAddress: true)
         var flow = RequestFlowLimits(idle: limits.requestDeadline, stall: limits.requestDeadline)
         flow.request = limits.requestDeadline
         flow.takesBodies = true
