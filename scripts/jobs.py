@@ -206,6 +206,8 @@ LONG = [
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
     *(Job(f"retention-mixed{suffix}", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous {commit})"',
           ROOT, downloads=True) for suffix, commit in (("", LAST_RELEASE), ("-0.3.0", "41d11131"))),
+    Job("retention-rollback", 2400, f'{PYTEST}/retention -m long -k rollback --previous "$(Tests/Chaos/previous {LAST_RELEASE})"',
+        ROOT, downloads=True),
     *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),

@@ -104,6 +104,28 @@ def test_manifest_in_another_repository(pools, kind):
     assert mounts_volume(holder, image.reference, credentials=LOGIN)
 
 
+def test_rollback_and_upgrade(pools, previous):
+    """The release of --previous has no markers, and the upgrade from it finds both markers and lists."""
+    with MemoryRegistry(OpenHandler) as mirror:
+        pools.fleet.mirrors[pools.registry] = mirror
+        holder, image, documents = retained(pools, "oci")
+        mirror.content[image.repository] = documents
+        for programs in (previous, rig.PROGRAMS):
+            holder.power_off()
+            holder.programs = programs
+            del holder.arguments
+            holder.power_on()
+            assert image.manifest in holder.images()
+            check_refused(holder, image.reference)
+            with holder.agent_stopped():
+                check_refused(holder, image.reference)
+        pools.registry.sent.clear()
+        holder.containerd.pull(image)
+        with holder.containerd.container(image) as container:
+            pools.check_files(container.root, image)
+        pools.check_not_downloaded(*image.layers, nodes=2)
+
+
 def test_gated_model(pools):
     hub, port = {"tokenFile": pools.file("token", TOKEN)}, rig.free_port()
     address, path = f"127.0.0.1:{port}", f"/test/model/resolve/main/{WEIGHTS}"
