@@ -55,7 +55,7 @@ package final class ImageService: Sendable {
         let copies: LayerCopies? = dependencies.cluster.map {
             LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))
         }
-        let indexes = LazyIndexLoader(
+        var indexes = LazyIndexLoader(
             node: dependencies, sources: sources, loader: loader, layers: layers, copies: copies,
             readDeadline: readDeadline,
             engine: puller.engine)
@@ -78,6 +78,7 @@ package final class ImageService: Sendable {
             hydrator: hydrator,
             replayer: replayer, layers: layers, kept: KeptImages(dependencies, table, locks, preheat))
         space = SpaceManager(dependencies, evictor, hydrator, spools, settings, shrinkMirror)
+        indexes.makeRoom = { [space] in await space.makeRoom() }
         let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
         dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(

@@ -1,6 +1,8 @@
 """A stalled download delays only those who need its bytes: docs/internals/fairness.md."""
 
 import contextlib
+import hashlib
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -116,6 +118,38 @@ def test_pull_beside_a_full_pool(scene, node, repositories):
         assert not any(mount.done() for mount in mounts)
     for mount in mounts:
         mount.result(TIMEOUT)
+
+
+def fill_image_table(node, count):
+    """Adds native images without their blobs. chunkgate counts them and does not list them, so they cannot be evicted."""
+    for number in range(count):
+        manifest = json.dumps([f"sha256:{number:064x}"] * 4).encode()
+        directory = node.state / "gate/images" / hashlib.sha256(manifest).hexdigest()
+        directory.mkdir()
+        (directory / "manifest").write_bytes(manifest)
+        (directory / "bootstrap.erofs").write_bytes(b"0")
+    node.replace_worker()
+    node.await_agent()
+
+
+def test_pull_beside_a_full_table(scene):
+    node = scene.fleet.add()
+    try:
+        unused, lazy, late = (scene.image("app", scene.layer(MEBIBYTE)) for _ in range(3))
+        node.text("prefetch", unused.reference)
+        fill_image_table(node, 4095)
+        assert scene.run(node, index(lazy)) == ["lazy"]
+        assert list(node.images()) == [lazy.manifest]
+
+        with pytest.raises(rig.Failed, match="too many images on this node"):
+            begin_mount(node, late).result(TIMEOUT)
+        assert scene.registry.sent[late.layers[0].digest] <= SAMPLE
+        node.containerd.pull(late)
+        with node.containerd.container(late) as container:
+            scene.check_files(container.root, late)
+        assert list(node.images()) == [lazy.manifest]
+    finally:
+        scene.fleet.remove(node)
 
 
 def test_pull_beside_a_mount_of_its_image(scene, node):

@@ -26,6 +26,8 @@ package struct LazyIndexLoader: Sendable {
     /// The longest that a read may wait.
     var readDeadline: Duration
     package var engine: DownloadEngine?
+    /// Evicts unused images after the gate had no room for a layer. Returns whether something was removed.
+    package var makeRoom: @Sendable () async -> Bool = { false }
 
     package init(
         node: ImageDependencies, sources: IndexSources, loader: ManifestLoader, layers: KnownLayers,
@@ -60,6 +62,10 @@ package struct LazyIndexLoader: Sendable {
             case .tooLarge: .largeLayer
             case .failed: .unusableIndex
             }
+        }
+
+        var lacksRoom: Bool {
+            if case .failed(let error as AgentError) = self { error.refusal?.isFull == true } else { false }
         }
     }
 
@@ -221,8 +227,14 @@ package struct LazyIndexLoader: Sendable {
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.diffID]?.attestation })
         let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
-        let results: [Offered] = await missing.concurrentMap(width: width) { [request = progress.manifest.request] in
+        let request: PullRequest = progress.manifest.request
+        var results: [Offered] = await missing.concurrentMap(width: width) {
             await offer($0.0, $0.1, read, for: request)
+        }
+        while results.contains(where: \.lacksRoom), await makeRoom() {
+            results = await Array(zip(missing, results)).concurrentMap(width: width) { offered, result in
+                result.lacksRoom ? await offer(offered.0, offered.1, read, for: request) : result
+            }
         }
         var isTrusted: Bool?
         for ((layer, parts), result) in zip(missing, results) {
