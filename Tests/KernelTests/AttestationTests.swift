@@ -82,6 +82,15 @@ struct AttestationTests {
         return errno
     }
 
+    @Test func aFullTableRefusesAnOffer() throws {
+        let gate = try RunningGate(scratch, arguments: ["--indexers", authority.bundle])
+        defer { gate.killAndUnmount() }
+        _ = try gate.addPulls(4096, closing: try gate.connect())
+        let layer = try Layer("a")
+        let errno: UInt32? = try offer(layer.archive, headers: layer.headers, device: layer.device, to: gate.connect())
+        #expect(errno == UInt32(ENOSPC))
+    }
+
     /// Opens an image of one layer. Each name stands for another image.
     private func open(
         _ layer: Layer, named name: String = "first", mount: Bool = true, in client: GateClient

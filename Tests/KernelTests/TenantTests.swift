@@ -9,30 +9,35 @@ import Testing
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct TenantTests {
     /// An OCI image of one layer.
-    private struct Image {
+    struct Image {
         let archive: [UInt8]
         let layer: Digest
         let documents: [[UInt8]]
 
         var digest: Digest { SHA256.hash(documents[0]) }
 
-        init(_ name: String, entries: Int = 0, of kind: TarArchive.Kind = .file) {
+        init(_ name: String, entries: Int = 0, of kind: TarArchive.Kind = .file, attributeBytes: Int = 0) {
             var tar = TarArchive()
             tar.add(name, .file, Array(name.utf8))
-            for number in 0..<entries { tar.add("\(number)", kind) }
+            var random = SeededGenerator.ofThisRun()
+            for number in 0..<entries {
+                tar.add("\(number)", kind, xattrs: attributeBytes > 0 ? [("user.a", random.bytes(attributeBytes))] : [])
+            }
             archive = tar.whole
             layer = SHA256.hash(archive)
             let config = Array(#"{"rootfs":{"type":"layers","diff_ids":["\#(layer)"]}}"#.utf8)
             documents = [Array(#"{"config":{"digest":"\#(SHA256.hash(config))"},"layers":[]}"#.utf8), config]
         }
 
-        func adding(_ id: UInt64) -> GateProtocol.Request {
-            .addLayer(.init(id: id, chain: layer, manifest: digest, isRestored: false, below: []))
+        var pullFiles: [[UInt8]] { documents + [Array("\(layer.hex)\n".utf8)] }
+
+        func adding(_ id: UInt64, isRestored: Bool = false) -> GateProtocol.Request {
+            .addLayer(.init(id: id, chain: layer, manifest: digest, isRestored: isRestored, below: []))
         }
     }
 
     /// A gate, with clients in the places of chunkd and chunksnap.
-    private struct Node {
+    struct Node {
         let gate: RunningGate
         var agent: GateClient
         let snapshotter: GateClient
@@ -40,23 +45,28 @@ struct TenantTests {
         /// The number of a request that is answered later.
         static let late: UInt32 = 77
 
-        init(state: String? = nil) throws {
-            gate = try RunningGate(ScratchDirectory("tenants"), state: state)
+        init(state: String? = nil, arguments: [String] = []) throws {
+            gate = try RunningGate(ScratchDirectory("tenants"), state: state, arguments: arguments)
             agent = try gate.connect()
             snapshotter = try gate.connectSnapshotter()
         }
 
-        func write(_ image: Image) throws {
+        /// Writes a layer up to its end.
+        func append(_ image: Image) throws {
             try #require(try agent.ask(.beginLayer(image.layer)) == TenantTests.done)
             let append = GateProtocol.Request.appendLayer(image.layer, count: UInt32(image.archive.count))
             try #require(try agent.ask(append, [GateImage.sealed(image.archive)]) == TenantTests.done)
+        }
+
+        func write(_ image: Image) throws {
+            try append(image)
             try #require(try agent.ask(.endLayer(image.layer)) == TenantTests.done)
         }
 
         func pull(_ image: Image) throws {
             try write(image)
-            let files: [[UInt8]] = image.documents + [Array("\(image.layer.hex)\n".utf8)]
-            try #require(errno(try agent.ask(.openPull(manifest: image.digest), files.map(GateImage.sealed))) == 0)
+            let files: [File] = try image.pullFiles.map(GateImage.sealed)
+            try #require(errno(try agent.ask(.openPull(manifest: image.digest), files)) == 0)
         }
 
         /// Sends a request, and holds it at a system call of these threads.
@@ -95,10 +105,10 @@ struct TenantTests {
         func names(_ path: String) -> [String]? { try? Directory.names("\(gate.state)/gate/\(path)") }
     }
 
-    private static let done = GateProtocol.Event.reply(errno: 0, value: 0, message: "")
+    static let done = GateProtocol.Event.reply(errno: 0, value: 0, message: "")
 
-    private let slow = Image("slow")
-    private let small = Image("small")
+    let slow = Image("slow")
+    let small = Image("small")
 
     // MARK: Time
 
@@ -209,6 +219,25 @@ struct TenantTests {
         let damaged: GateImage = try large.with(bootstrapByte: 1024)
         let request = GateProtocol.Request.openImage(manifest: damaged.digest, mount: true, blobCount: 1)
         #expect(node.errno(try node.agent.ask(request, damaged.files())) == EINVAL)
+    }
+
+    @Test func aChunkIsFilledWhileAnothersExtentsAreShared() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        let tree: String = try node.gate.scratch.makeDirectory("tree")
+        try File(path: tree + "/file", flags: O_CREAT | O_WRONLY)
+            .writeAll([UInt8](repeating: 1, count: 4 * GateImage.chunkSize), at: 0)
+        let image: GateImage = try GateImage(tree: tree, in: node.gate.scratch)
+        let blob: UInt32 = try node.agent.open(image).blobs[0].handle
+        let chunks: [GateProtocol.ChunkAddress] = (0..<3).map { .init(blob: blob, chunk: $0) }
+        for at in chunks[..<2] { try node.agent.fill(at, image.chunk(0)) }
+        let fault = try SystemCallFault(
+            .stall, of: ["ioctl"], onFile: image.blobDirectory(node.gate.state) + "/data", of: try node.gate.child())
+        try node.agent.send(.copy(to: chunks[1], from: chunks[0]))
+        try #require(Wait.until(.seconds(20)) { fault.isReached })
+        #expect(try node.agent.fill(chunks[2], image.chunk(2)) == .resident)
+        fault.end()
+        #expect(try node.agent.filled(chunks[1], slot: GateProtocol.noSlot) == .resident)
     }
 
     @Test func aViewIsMountedWhileAnothersMountStalls() throws {

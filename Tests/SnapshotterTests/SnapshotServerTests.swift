@@ -131,17 +131,20 @@ struct SnapshotServerTests {
 
     @Test func aSnapshotIsCommittedWhileAnotherCallWaitsForAPull() async throws {
         let rig = try Rig()
-        let image = rig.addImage(10)
+        // They leave one of the connection's calls.
+        let images = (0..<255).map { rig.addImage(.init($0)) }
         rig.host.state.withLock { $0.isStalled = true }
         try await serving(rig) { client in
-            let pull = Task {
-                try await client.prepare(
-                    .with {
-                        $0.key = "slow"
-                        $0.labels = image.labels[0]
-                    })
+            let pulls = images.enumerated().map { number, image in
+                Task {
+                    try await client.prepare(
+                        .with {
+                            $0.key = "slow-\(number)"
+                            $0.labels = image.labels[0]
+                        })
+                }
             }
-            try #require(await Wait.eventually(.seconds(20)) { rig.host.state.withLock { $0.stalledPulls == 1 } })
+            try #require(await Wait.eventually(.seconds(20)) { rig.host.state.withLock { $0.stalledPulls == 255 } })
             _ = try await client.prepare(.with { $0.key = "a" })
             _ = try await client.commit(
                 .with {
@@ -151,7 +154,7 @@ struct SnapshotServerTests {
             #expect(try await client.stat(.with { $0.key = "A" }).info.kind == .committed)
             #expect(rig.host.state.withLock { $0.layers.isEmpty })
             rig.host.state.withLock { $0.isStalled = false }
-            _ = await pull.result
+            for pull in pulls { _ = await pull.result }
         }
     }
 

@@ -43,4 +43,19 @@ import Testing
             try #require(isBuilt == true, "build \(number) waits")
         }
     }
+
+    @Test(arguments: [(33, 5), (257, 33)] as [(UInt64, UInt64)])
+    func twoStalledChecksDelayNoneOfASmallerClass(stalled: UInt64, small: UInt64) throws {
+        let builds = BootstrapBuilds(store: store, turn: ImageTurn())
+        try builds.start()
+        let state = Monitor((isOver: false, begun: 0))
+        defer { state.update { $0.isOver = true } }
+        for (number, size) in [stalled, stalled, small].enumerated() {
+            try builds.add(reading: size << 20, of: SHA256.hash([UInt8(number)])) {
+                state.update { $0.begun += 1 }
+                _ = state.wait { $0.isOver ? true : nil }
+            }
+        }
+        #expect(state.wait(until: .now.adding(milliseconds: 30_000)) { $0.begun == 3 ? true : nil } == true)
+    }
 }

@@ -27,12 +27,16 @@ import Testing
 
     private func open() throws -> Store { try Store(root: scratch.appending("gate"), kept: [:]) { _, _ in } }
 
+    private func add(_ draft: any Draft, _ index: ChunkIndex, to store: Store) throws -> Blob? {
+        try store.layers.add(draft, index, as: try store.layers.stage(draft, index))
+    }
+
     private func write(to store: Store) throws -> Blob { try write(archive, to: store) }
 
     private func write(_ archive: [UInt8], to store: Store) throws -> Blob {
         let draft = try store.layers.begin(SHA256.hash(archive))
         try archive.withUnsafeBytes { try draft.append($0) }
-        return try #require(try store.layers.add(draft, try draft.finish()))
+        return try #require(try add(draft, try draft.finish(), to: store))
     }
 
     private func damage(_ damage: Damage, _ key: ResidencyMap.Key) throws {
@@ -59,7 +63,7 @@ import Testing
             try archive.withUnsafeBytes { try draft.append($0) }
             let index = try draft.finish()
             try File(path: store.directory.layer(layer).staged.path + "/data", flags: O_RDONLY).writeBack()
-            let data = try #require(try store.layers.add(draft, index)).data
+            let data = try #require(try add(draft, index, to: store)).data
             return try data.cachedRanges() == [0..<data.size()]
         }
         #expect(isKept)
@@ -79,7 +83,7 @@ import Testing
                 try draft.append(UnsafeRawBufferPointer(rebasing: bytes[start...].prefix(pieceSize)))
             }
         }
-        let blob = try #require(try store.layers.add(draft, try draft.finish()))
+        let blob = try #require(try add(draft, try draft.finish(), to: store))
         let buffer = try PrivateBuffer(size: Limits.maxChunkSize)
         defer { withExtendedLifetime(buffer) {} }
         #expect(blob.boundaries.count > 8)
@@ -207,6 +211,6 @@ import Testing
         #expect(!blob.isComplete)
         store.layers.completeBlob(from: draft, index, turn: ImageTurn())
         #expect(blob.isComplete && !store.layers.isUsable(layer))
-        #expect(try store.layers.add(draft, index) === blob)
+        #expect(try add(draft, index, to: store) === blob)
     }
 }

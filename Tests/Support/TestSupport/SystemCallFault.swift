@@ -27,7 +27,7 @@ package final class SystemCallFault: Sendable {
     private let tracer: ProcessFixture
 
     /// Affects the `number`-th of these calls, and no later one, in each thread whose name begins with `threads`.
-    package init(
+    package convenience init(
         _ effect: Effect, at number: Int = 1, of calls: [String], inThreads threads: String, of process: pid_t
     ) throws {
         let ids = try Directory.names("/proc/\(process)/task").filter { id in
@@ -35,14 +35,25 @@ package final class SystemCallFault: Sendable {
             return String(decoding: name, as: UTF8.self).hasPrefix(threads)
         }
         guard !ids.isEmpty else { throw FixtureError("process \(process) has no thread \(threads)") }
+        try self.init(effect, at: number, of: calls, targets: ids.flatMap { ["-p", $0] }, attachments: ids.count)
+    }
+
+    /// The same for the calls on one file, in all threads, including those that start later.
+    package convenience init(
+        _ effect: Effect, at number: Int = 1, of calls: [String], onFile path: String, of process: pid_t
+    ) throws {
+        try self.init(effect, at: number, of: calls, targets: ["-f", "-P", path, "-p", "\(process)"], attachments: 1)
+    }
+
+    private init(_ effect: Effect, at number: Int, of calls: [String], targets: [String], attachments: Int) throws {
         let set = calls.joined(separator: ",")
         scratch = try ScratchDirectory("strace")
         let tracer = try ProcessFixture(
             ["strace", "-e", "trace=\(set)", "-e", "inject=\(set):\(effect.words):when=\(number)"]
-                + ids.flatMap { ["-p", $0] }, logFile: scratch.appending("log"))
+                + targets, logFile: scratch.appending("log"))
         self.tracer = tracer
         let isReady = Wait.until(.seconds(20)) {
-            tracer.poll() != nil || tracer.log.split(separator: "\n").count { $0.hasSuffix("attached") } == ids.count
+            tracer.poll() != nil || tracer.log.split(separator: "\n").count { $0.contains(" attached") } >= attachments
         }
         guard isReady, tracer.poll() == nil else { throw FixtureError("strace: \(tracer.log)") }
     }
@@ -52,6 +63,9 @@ package final class SystemCallFault: Sendable {
 
     /// Whether a thread has reached one of the calls.
     package var isReached: Bool { tracer.log.contains("(") }
+
+    /// The number of calls that threads have reached.
+    package var callCount: Int { tracer.log.split(separator: "\n").count { $0.contains("(") } }
 
     /// Stops affecting calls.
     package func end() { tracer.stop() }

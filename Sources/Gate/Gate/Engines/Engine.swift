@@ -1,6 +1,10 @@
 import ChunkCore
+import ImageFormat
 import LinuxSystem
 import ReadInterception
+
+/// Gives the tree of a verified bootstrap. Only mounts without EROFS call it.
+typealias TreeSource = () throws(SystemError) -> BootstrapTree
 
 /// How the kernel makes readers wait for this process, and how images are mounted so that it does. To add an engine,
 /// implement this protocol or `FuseBased`, and register the type in `EngineChoice`.
@@ -34,8 +38,8 @@ protocol Engine: Sendable {
 
     /// Whether mounting, unmounting and inspecting a mount may wait for answers of this process (law 24).
     var blocksMounts: Bool { get }
-    /// Mounts an image at its `mountPath`. `bootstrap` has its verified bytes.
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError)
+    /// Mounts an image at its `mountPath`.
+    func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError)
     /// Takes over the file systems that an earlier worker served itself, without EROFS.
     func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords)
     /// Whether the kernel has such a file system of the image.

@@ -45,6 +45,8 @@ struct BuiltBootstrap: Sendable {
         } catch { outcome = .failure(error) }
     }
 
+    var staged: StagedBootstrap? { try? outcome.get() }
+
     /// Throws unless these are the layers that the build has read. The caller holds `ImageAdmin.turn`.
     func outcome(for current: [OCIImageRecord.Layer]) throws(StoreError) -> Result<StagedBootstrap, StoreError> {
         var isSame: Bool = current == layers
@@ -60,12 +62,8 @@ struct BuiltBootstrap: Sendable {
     }
 }
 
-/// Builds bootstraps without `ImageAdmin.turn`, since the maker of an image chooses how long that takes. A request that
-/// lacks one is carried out again from its beginning once it is built, so that all of its checks are current.
+/// The threads that build bootstraps and check large metadata, without `ImageAdmin.turn`.
 final class BootstrapBuilds: Sendable {
-    /// Limit of a native bootstrap that is checked with the turn. It has about as many files as the first class.
-    static let maxQuickBytes: UInt64 = 4 << 20
-
     private let bootstraps: Bootstraps
     /// Classes by the bytes of headers, so that no build waits for a much longer one. A file has at least 512. An image
     /// gets one thread of each class. There are few, since a build holds its tree in memory.
@@ -84,7 +82,7 @@ final class BootstrapBuilds: Sendable {
     func add(
         _ recipe: BootstrapRecipe, toClass number: Int = 0, _ resume: @escaping @Sendable (BuiltBootstrap) -> Void
     ) throws(StoreError) {
-        let isQueued: Bool = classes[number].queues.add(recipe.image) { [self] _ in
+        try add(to: classes[number].queues, recipe.image) { [self] in
             let directory: StoreDirectory = bootstraps.store.directory
             guard let limit: UInt64 = classes[number].limit, exceeds(limit, recipe) else {
                 return resume(
@@ -94,7 +92,19 @@ final class BootstrapBuilds: Sendable {
                 resume(BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in throw error })
             }
         }
-        guard isQueued else { throw StoreError(.busy, "too many bootstraps are being built", errno: EAGAIN) }
+    }
+
+    /// Queues a job that reads this many bytes of an image's metadata.
+    func add(reading bytes: UInt64, of image: Digest, _ job: @escaping @Sendable () -> Void) throws(StoreError) {
+        try add(to: classes[classes.count { bytes > $0.limit ?? .max }].queues, image, job)
+    }
+
+    private func add(
+        to queues: SerialQueues<Digest>, _ image: Digest, _ job: @escaping @Sendable () -> Void
+    ) throws(StoreError) {
+        guard queues.add(image, { _ in job() }) else {
+            throw StoreError(.busy, "too many bootstraps are being built or checked", errno: EAGAIN)
+        }
     }
 
     /// The headers are decompressed up to the limit, since a megabyte can hold gigabytes of them.

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import Synchronization
 
@@ -55,20 +56,35 @@ final class ImageMounts: Sendable {
         }
     }
 
-    func mount(_ image: StoredImage) throws(StoreError) {
+    /// - Parameter results: nil while no request can wait for the turn, at the start and the end of this process.
+    func mount(_ image: StoredImage, after results: StepResults?) throws(StoreError) {
         try store.trust.refuseInvalidLayers(among: image.layers)
         if try isMounted(image.digest) { return }
+        let file: File = try store.records.bootstrap(of: image.digest)
+        // `withBootstrap` reports the error.
+        if let input = try? FileDigests.Input(file) { try results?.requireHashed([input], of: image.digest) }
         let open = image.blobs.map(blobs.open)
         if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
-        try store.records.withBootstrap(of: image) { bootstrap throws(StoreError) in
+        let known: FileDigests = results?.digests ?? FileDigests()
+        try store.records.withBootstrap(of: image, known: known) { bootstrap throws(StoreError) in
+            var lacksTree: Bool = false
+            func tree() throws(SystemError) -> BootstrapTree {
+                if let read = results?.tree, read.bootstrap == image.digests.bootstrap { return try read.outcome.get() }
+                lacksTree = results != nil && image.bootstrapSize > SlowStep.maxQuickBytes
+                if lacksTree { throw SystemError(EAGAIN, "read the bootstrap") }
+                return try image.tree(of: Array(bootstrap))
+            }
             do throws(SystemError) {
                 // The files are marked first. When the kernel opens a device, it decides whether reads of it will ever
                 // raise events (law 1).
                 let marks = try BlobMark.hold(open.map(\.mark))
                 defer { marks.release() }
                 if !Directory.exists(image.mountPath) { try Directory.create(image.mountPath, mode: 0o755) }
-                try engine.mount(image, bootstrap: bootstrap)
-            } catch { throw StoreError(error, "mount \(image.digest)") }
+                try engine.mount(image, tree: tree)
+            } catch {
+                if lacksTree { throw StoreError(lacking: .readTree(of: image, from: file)) }
+                throw StoreError(error, "mount \(image.digest)")
+            }
             do throws(StoreError) { try prove(image, bootstrap, isNew: true) } catch {
                 tolerating("cannot remove a refused mount") { try unmountFiles(of: image.digest, lazily: true) }
                 counters.add(.unguardedMounts)
@@ -269,7 +285,7 @@ final class ImageMounts: Sendable {
     }
 
     private func mountAgain(_ digest: Digest) {
-        do throws(StoreError) { try mount(try blobs.load(digest)) } catch {
+        do throws(StoreError) { try mount(try blobs.load(digest), after: nil) } catch {
             log.log(
                 .error, "image not mounted again after a refused stop", ["image": "\(digest)", "error": "\(error)"])
         }

@@ -10,29 +10,21 @@ import Synchronization
 /// The gate makes the bootstrap of an OCI image itself, from the headers of the layers that its config names, so
 /// no other process can give a file another one's content.
 struct ImageOpener {
-    enum Outcome {
-        case opened(StoredImage)
-        /// The request must be repeated with this bootstrap.
-        case lacks(BootstrapRecipe)
-        /// The request must be repeated after a sync of these blobs of a model.
-        case unsynced(Digest, [OpenBlob])
-    }
-
     let store: Store
     let blobs: BlobTable
     let mounts: ImageMounts
     let remover: ImageRemover
+    let turn: ImageTurn
     let log: GateLog
-    /// Whether the request is being repeated after `unsynced`.
-    var isSynced: Bool = false
+    var results: StepResults = StepResults()
 
     /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
     /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
     func open(
-        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool,
-        with built: BuiltBootstrap?
-    ) throws(StoreError) -> Outcome {
+        _ digest: Digest, _ files: [File], blobCount: Int, names: [Digest]? = nil, mount: Bool
+    ) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
+            if error.step != nil { throw error }
             if error.code != .notFound {
                 remover.forgetMisplaced()
                 guard error.isDamage, !store.live.isAlive(digest) else { throw error }
@@ -41,28 +33,28 @@ struct ImageOpener {
             guard !files.isEmpty else { throw StoreError(.notFound, error.message, errno: ENOENT) }
         }
         let image: NativeImage = try addBlobs(of: digest, files, blobCount: blobCount, names: names)
-        if let staged: StagedBootstrap = try built?.outcome(for: []).get() {
+        if let staged: StagedBootstrap = try results.built?.outcome(for: []).get() {
             _ = try store.images.add(image, staged.move)
-        } else if image.bootstrapSize <= BootstrapBuilds.maxQuickBytes {
+        } else if image.bootstrapSize <= SlowStep.maxQuickBytes {
             _ = try store.images.add(image, image.writeBootstrap)
         } else {
-            return .lacks(BootstrapRecipe(kind: .native(image), image: digest, layers: []))
+            throw StoreError(lacking: .build(BootstrapRecipe(kind: .native(image), image: digest, layers: [])))
         }
         return try openKnown(digest, mount: mount)
     }
 
-    private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> Outcome {
+    private func openKnown(_ digest: Digest, mount: Bool) throws(StoreError) -> StoredImage {
         let image = try blobs.load(digest)
         if mount, image.bootstrapSize == StagedBootstrap.deferred.count {
             throw StoreError(.notFound, "image \(digest) has no bootstrap yet", errno: ENOENT)
         }
-        if mount, !isSynced, image.isLargeModel, image.blobs.allSatisfy(\.isComplete),
+        if mount, !results.isSynced, image.isLargeModel, image.blobs.allSatisfy(\.isComplete),
             !image.blobs.allSatisfy(\.isFullyCached), try !mounts.isMounted(digest)
         {
-            return .unsynced(digest, image.blobs.map(blobs.open))
+            throw StoreError(lacking: .sync(digest, image.blobs.map(blobs.open)))
         }
-        if mount { try mounts.mount(image) }
-        return .opened(image)
+        if mount { try mounts.mount(image, after: results) }
+        return image
     }
 
     private func addBlobs(
@@ -75,36 +67,67 @@ struct ImageOpener {
             throw StoreError(
                 .manifestMismatch, "a file that is not a sealed memory file was passed", errno: EINVAL)
         }
-        try blobs.requireRoom(for: files[2...], besides: try store.imageCount())
+        try requireShare(chunks: try BlobTable.chunkCount(of: files[2...]), of: digest)
         return try store.images.addBlobs(
-            of: digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names)
+            of: digest, manifest: files[0], bootstrap: files[1], indexes: Array(files[2...]), names: names,
+            prepare: { all throws(StoreError) in try admit(all.filter { !blobs.contains($0.key) }, of: digest) })
+    }
+
+    /// Requires room for new blobs. If their chunk indexes are large, a step adds them, with one turn for each.
+    private func admit(_ new: [(key: ResidencyMap.Key, index: File)], of image: Digest) throws(StoreError) {
+        let chunks: Int = try BlobTable.chunkCount(of: new.map(\.index))
+        try blobs.requireRoom(blobs: new.count, chunks: chunks, besides: try store.imageCount())
+        let bytes: UInt64 = UInt64(chunks * BlobTable.indexEntrySize)
+        guard bytes > SlowStep.maxQuickBytes, !results.hasAddedBlobs else { return }
+        throw StoreError(
+            lacking: .read(image, bytes: bytes) { [store, blobs, turn] results in
+                results.hasAddedBlobs = true
+                // The repeated request meets the same error, and reports it.
+                try? new.forEach { key, index in
+                    try turn.withLock { _ throws(StoreError) in
+                        try blobs.requireRoom(blobs: 1, chunks: try BlobTable.chunkCount(of: [index]), besides: 0)
+                        _ = try store.blobs.addBlob(key, index: index)
+                        _ = blobs.open(try store.blobs.blob(key))
+                    }
+                }
+            })
+    }
+
+    /// An image that is stored stays usable, whatever its size.
+    private func requireShare(chunks: Int, of image: Digest) throws(StoreError) {
+        if !Directory.exists(store.directory.image(image)) { try BlobTable.requireShare(chunks: chunks, of: image) }
+    }
+
+    private func requireRoom(for image: Digest, of layers: [OCIImageRecord.Layer]) throws(StoreError) {
+        let stored: [Blob] = try OCIImageRecord.blobs(of: layers).map(store.blobs.blob)
+        try requireShare(chunks: stored.reduce(0) { $0 + $1.boundaries.count }, of: image)
+        try blobs.requireRoom(besides: try store.imageCount())
     }
 
     // MARK: OCI images
 
     /// Opens an OCI image, and mounts it if `mount` is true. An image that is not here is made of its layers;
     /// `.notFound` names one that is missing. A third file defers its bootstrap.
-    func openOCIImage(
-        _ digest: Digest, _ files: [File], mount: Bool, with built: BuiltBootstrap?
-    ) throws(StoreError) -> Outcome {
+    func openOCIImage(_ digest: Digest, _ files: [File], mount: Bool) throws(StoreError) -> StoredImage {
         do throws(StoreError) { return try openKnown(digest, mount: mount) } catch {
             guard error.code == .notFound || error.isDamage && !store.live.isAlive(digest), files.count >= 2 else {
                 throw error
             }
-            if error.code != .notFound, built == nil { ToleratedErrors.note("damaged image is replaced", error) }
+            if error.code != .notFound, results.built == nil {
+                ToleratedErrors.note("damaged image is replaced", error)
+            }
         }
         let manifest = try Self.document(files[0], expecting: digest, "manifest")
         let (config, diffIDs, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
-        let layers: [OCIImageRecord.Layer] = try diffIDs.map(store.layers.layer)
+        let layers: [OCIImageRecord.Layer] = try results.layers(diffIDs, of: digest, in: store)
         guard model != nil || OCIImageRecord.blobs(of: layers).count <= Limits.maxBlobsPerImage else {
             throw StoreError(.invalidBootstrap, "image \(digest): \(ImageDocument.tooManyDataLayers)", errno: EINVAL)
         }
-        try blobs.requireRoom(for: [], besides: try store.imageCount())
+        try requireRoom(for: digest, of: layers)
         try checkKinds(of: layers, files: model?.contents ?? [], in: digest)
-        guard let built else {
-            let isDeferred: Bool = files.count > 2 && !mount
-            return .lacks(
-                BootstrapRecipe(kind: .merged(model: model, isDeferred: isDeferred), image: digest, layers: layers))
+        guard let built: BuiltBootstrap = results.built else {
+            let kind: BootstrapRecipe.Kind = .merged(model: model, isDeferred: files.count > 2 && !mount)
+            throw StoreError(lacking: .build(BootstrapRecipe(kind: kind, image: digest, layers: layers)))
         }
         let bootstrap: StagedBootstrap
         switch try built.outcome(for: layers) {
@@ -129,10 +152,9 @@ struct ImageOpener {
         let (_, diffIDs, model) = try Self.contents(of: digest, manifest: manifest, config: files[1])
         // Anyone can compute the layer IDs of a model, and list them in a container image.
         guard model == nil else { throw StoreError(.invalidLayer, "image \(digest) is a model", errno: EINVAL) }
-        try checkKinds(of: try diffIDs.filter(wanted.contains).map(store.layers.layer), files: [], in: digest)
-        if store.pulls.table.withLock({ $0[digest] == nil }) {
-            try blobs.requireRoom(for: [], besides: try store.imageCount())
-        }
+        let layers: [OCIImageRecord.Layer] = try results.layers(diffIDs.filter(wanted.contains), of: digest, in: store)
+        try checkKinds(of: layers, files: [], in: digest)
+        if store.pulls.table.withLock({ $0[digest] == nil }) { try requireRoom(for: digest, of: layers) }
         return zip(ChainID.all(of: diffIDs), diffIDs).map(PullTable.Layer.init)
     }
 

@@ -121,6 +121,18 @@ final class LayerAdmin: Sendable {
         return draft
     }
 
+    /// Refuses a layer before it is fetched if its image would be refused. One that a stored image or pull lists is a
+    /// repair, and has its place.
+    private func requireRoom(for layer: Digest, blobs: Int, chunks: Int) throws(StoreError) {
+        let store: Store = images.store
+        do throws(StoreError) {
+            try images.blobs.requireRoom(blobs: blobs, chunks: chunks, besides: try store.imageCount())
+        } catch {
+            let hasImage: Bool = try store.index.read { $0.byLayer[layer] != nil }
+            guard hasImage || store.pulls.table.withLock({ $0.lists(layer) }) else { throw error }
+        }
+    }
+
     private func resume(
         _ layer: Digest, right: Digest, _ buffer: UnsafeMutableRawBufferPointer
     ) throws(StoreError) -> (UInt64, File?) {
@@ -143,9 +155,10 @@ final class LayerAdmin: Sendable {
             try reconcile(images.blobs.open(stored), with: index)
         }
         images.store.layers.completeBlob(from: draft, index, turn: images.turn)
+        let key: ResidencyMap.Key? = try images.store.layers.stage(draft, index)
         // A removal that is under way would take a layer that no image names yet.
         try images.turn.withLock { _ throws(StoreError) in
-            if let blob = try images.store.layers.add(draft, index) {
+            if let blob = try images.store.layers.add(draft, index, as: key) {
                 _ = images.blobs.open(blob)
                 syncer.wrote(complete: true)
             }
@@ -178,11 +191,15 @@ final class LayerAdmin: Sendable {
     ) throws(StoreError) -> File? {
         switch request {
         case .beginLayer(let layer):
-            _ = try begin(layer) { () throws(StoreError) in try images.store.layers.begin(layer, hasher: hasher) }
+            _ = try begin(layer) { () throws(StoreError) -> LayerDraft in
+                let draft: LayerDraft = try images.store.layers.begin(layer, hasher: hasher)
+                try requireRoom(for: layer, blobs: 1, chunks: 1)
+                return draft
+            }
         case .beginFile(let file, let again):
             return try begin(file.layerID) { () throws(StoreError) -> FileDraft in
                 let draft: FileDraft = try images.store.layers.begin(file, again: again)
-                try images.blobs.requireRoom(forFileOf: file.chunkCount)
+                try requireRoom(for: file.layerID, blobs: 1, chunks: file.chunkCount)
                 return draft
             }.reader
         case .appendLayer(let layer, count: 0): removeDraft(layer)
@@ -251,13 +268,11 @@ final class LayerAdmin: Sendable {
             throw StoreError(
                 .untrusted, "the index of layer \(layer) is not signed by an indexer of \(authorities)", errno: EACCES)
         }
-        if attestation.isOfFile {
-            // Both would use the layer's staged directory.
-            guard drafts.withLock({ $0[layer] == nil }) else {
-                throw StoreError(.busy, "layer \(layer) is being written", errno: EBUSY)
-            }
-            try images.blobs.requireRoom(for: files[2...], besides: 0)
+        // Both would use the layer's staged directory.
+        if attestation.isOfFile, drafts.withLock({ $0[layer] != nil }) {
+            throw StoreError(.busy, "layer \(layer) is being written", errno: EBUSY)
         }
+        try requireRoom(for: layer, blobs: files.count - 2, chunks: try BlobTable.chunkCount(of: files[2...]))
         let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
         if images.store.trust.distrusts(signer) { throw refusal }
         let isValid: Bool = try images.store.layers.addAttested(

@@ -19,8 +19,10 @@ final class BlobTable: Sendable {
     /// Limit of chunks in all open blobs. Each takes 4 bytes for its end and 3 bits for its state, so 70 MB of memory.
     /// In chunks of 512 KiB this is 8 TiB.
     private static let maxChunks = 16 << 20
+    /// Limit of chunks of a new image, so that none fills the table: half of it, and the last chunks of a model's files.
+    private static let maxChunksPerImage: Int = maxChunks / 2 + Limits.maxFilesPerModel
     /// Bytes per chunk in a chunk index.
-    private static let indexEntrySize = 40
+    static let indexEntrySize: Int = 40
 
     private let state = Mutex(State())
     private let engine: any Engine
@@ -51,29 +53,35 @@ final class BlobTable: Sendable {
 
     var all: [OpenBlob] { state.withLock { Array($0.byHandle.values) } }
 
-    /// Refuses a new image when its chunk indexes would make this process hold too much. ENOSPC makes chunkd remove
-    /// unused images.
-    func requireRoom(for indexes: ArraySlice<File>, besides images: Int) throws(StoreError) {
+    func contains(_ key: ResidencyMap.Key) -> Bool { state.withLock { $0.byKey[key] != nil } }
+
+    /// The number of chunks in these chunk indexes, or slightly more.
+    static func chunkCount(of indexes: some Sequence<File>) throws(StoreError) -> Int {
         var chunks: Int = 0
         for index in indexes {
-            do throws(SystemError) {
-                chunks += Int(min(try index.size(), UInt64(Limits.maxChunkIndexSize))) / Self.indexEntrySize
-            } catch { throw StoreError(error, "chunk index") }
+            let size: UInt64 = try attempt("chunk index") { () throws(SystemError) in try index.size() }
+            chunks += Int(min(size, UInt64(Limits.maxChunkIndexSize))) / indexEntrySize
         }
-        try requireRoom(blobs: indexes.count, chunks: chunks, besides: images)
+        return chunks
     }
 
-    func requireRoom(forFileOf chunks: Int) throws(StoreError) { try requireRoom(blobs: 1, chunks: chunks, besides: 0) }
+    static func requireShare(chunks: Int, of image: Digest) throws(StoreError) {
+        guard chunks > maxChunksPerImage else { return }
+        throw StoreError(.limit, "image \(image) has \(chunks) chunks, limit \(maxChunksPerImage)", errno: EFBIG)
+    }
 
-    private func requireRoom(blobs: Int, chunks added: Int, besides images: Int) throws(StoreError) {
+    /// Throws unless one more image fits, with these new blobs and chunks. ENOSPC makes chunkd remove unused images.
+    func requireRoom(blobs: Int = 0, chunks added: Int = 0, besides images: Int) throws(StoreError) {
         let open: [OpenBlob] = all
         let chunks: Int = open.reduce(added) { $0 + $1.blob.boundaries.count }
-        guard images < Self.maxImages, open.count + blobs <= Self.maxBlobs, chunks <= Self.maxChunks else {
-            throw StoreError(
-                .limit,
-                "too many images on this node: \(images) (at most \(Self.maxImages)), \(open.count) blobs "
-                    + "(\(Self.maxBlobs)), \(chunks) chunks (\(Self.maxChunks)); remove some", errno: ENOSPC)
-        }
+        let tables: [(name: String, count: Int, limit: Int)] = [
+            ("images", images + 1, Self.maxImages), ("layers and blobs", open.count + blobs, Self.maxBlobs),
+            ("chunks", chunks, Self.maxChunks),
+        ]
+        guard let full = tables.first(where: { $0.count > $0.limit }) else { return }
+        throw StoreError(
+            .limit, "too many \(full.name) on this node (limit \(full.limit)): unmount, unpin or remove some images",
+            errno: ENOSPC)
     }
 
     /// The open blob for `blob`, made and served by its shard when it is new.

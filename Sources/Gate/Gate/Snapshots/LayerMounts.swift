@@ -64,9 +64,9 @@ final class LayerMounts: Sendable {
 
     // MARK: With the turn
 
-    func mount(_ id: UInt64, _ digest: Digest) throws(StoreError) {
+    func mount(_ id: UInt64, _ digest: Digest, after results: StepResults?) throws(StoreError) {
         let image: StoredImage = try images.blobs.load(digest)
-        try images.mounts.mount(image)
+        try images.mounts.mount(image, after: results)
         skeletons.note(image, as: .layer(id))
         mounted.withLock { $0[id] = Mounted(image: image, since: .now, lastUse: .now, promised: $0[id]?.promised) }
     }

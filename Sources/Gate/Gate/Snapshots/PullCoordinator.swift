@@ -57,32 +57,29 @@ final class PullCoordinator: Sendable {
             ?? .refused(EINVAL, "image \(image) has other layers")
     }
 
-    func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer, built: BuiltBootstrap? = nil) {
-        images.turn.withLock { isStopping in
-            guard !isStopping else { return answer(.refused(EAGAIN, "chunkgate is stopping")) }
-            do throws(StoreError) {
-                guard case .addLayer(let layer) = request else {
-                    return try images.cleanups.reply(
-                        to: { () throws(StoreError) in try perform(request) }, with: answer)
-                }
-                guard let recipe: BootstrapRecipe = try layers.add(layer, with: built) else { return answer(.done()) }
-                try images.builds.add(recipe) { [self] in carryOut(request, answer, built: $0) }
-            } catch {
-                // A missing image is no problem: chunksnap has it fetched.
-                if error.errno != ENOENT {
-                    log.log(
-                        .warning, "request of chunksnap refused", ["error": "\(error)", "code": error.code.rawValue])
-                }
-                answer(.refused(error.errno, error.message))
+    func carryOut(_ request: GateProtocol.Request, _ answer: @escaping SnapshotAnswer) {
+        images.run { [self] results throws(StoreError) in
+            if case .addLayer(let layer) = request {
+                try layers.add(layer, after: results)
+                return answer(.done())
             }
+            try images.cleanups.reply(to: { () throws(StoreError) in try perform(request, results) }, with: answer)
+        } refuse: { [log] error in
+            // A missing image is no problem: chunksnap has it fetched.
+            if error.errno != ENOENT {
+                log.log(.warning, "request of chunksnap refused", ["error": "\(error)", "code": error.code.rawValue])
+            }
+            answer(.refused(error.errno, error.message))
         }
     }
 
-    private func perform(_ request: GateProtocol.Request) throws(StoreError) -> GateProtocol.Event {
+    private func perform(
+        _ request: GateProtocol.Request, _ results: StepResults
+    ) throws(StoreError) -> GateProtocol.Event {
         switch request {
         case .openImage(let digest, let mount, _):
             try requireNative(digest)
-            return .image(try open(digest, mount: mount))
+            return .image(try open(digest, mount: mount, after: results))
         case .checkChain(let digest, let chains):
             try requireNative(digest)
             return Self.check(chains, in: try images.store.records.manifestDigests(of: digest), of: digest)
@@ -91,9 +88,9 @@ final class PullCoordinator: Sendable {
             try close(digest)
         case .findLayer(let manifest, let chain):
             try refuseWithheld(manifest)
-            try layers.find(chain, of: manifest)
+            try layers.find(chain, of: manifest, after: results)
         case .endPull(let manifest): images.pulls.abandon(manifest)
-        case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids)))
+        case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids, after: results)))
         case .removeSnapshot(let id):
             try layers.remove(id)
             counters.add(.snapshotsRemoved)
@@ -116,13 +113,15 @@ final class PullCoordinator: Sendable {
         }
     }
 
-    private func open(_ digest: Digest, mount: Bool) throws(StoreError) -> GateProtocol.ImageInfo {
+    private func open(_ digest: Digest, mount: Bool, after results: StepResults) throws(StoreError)
+        -> GateProtocol.ImageInfo
+    {
         let image = try images.blobs.load(digest)
         var info = try images.reports.info(image)
         guard mount else { return info }
         if !info.mounted {
             try refuseWithheld(digest)
-            try images.mounts.mount(image)
+            try images.mounts.mount(image, after: results)
             info = try images.reports.info(image)
             outbox.send(.image(info))
         }

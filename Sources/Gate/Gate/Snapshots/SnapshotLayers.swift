@@ -46,7 +46,7 @@ final class SnapshotLayers: Sendable {
                 }
                 // A layer that does not load is repaired when a container needs it.
                 tolerating("cannot take over a mounted layer") {
-                    try images.mounts.isMounted(image) ? mounts.mount(id, image) : nil
+                    try images.mounts.isMounted(image) ? mounts.mount(id, image, after: nil) : nil
                 }
             }
             // A power cut or a rollback may have taken the link. chunksnap adds the layer again if it is needed.
@@ -57,22 +57,20 @@ final class SnapshotLayers: Sendable {
 
     // MARK: Adding
 
-    func find(_ chain: Digest, of manifest: Digest) throws(StoreError) {
+    func find(_ chain: Digest, of manifest: Digest, after results: StepResults) throws(StoreError) {
         guard let diffID: Digest = images.pulls.layer(chain, of: manifest) else { throw Self.missing(chain) }
-        _ = try store.layers.layer(diffID)
+        _ = try results.layers([diffID], of: manifest, in: store)
     }
 
     private static func missing(_ chain: Digest) -> StoreError {
         StoreError(.notFound, "layer \(chain) is not on this node", errno: ENOENT)
     }
 
-    /// Nil if the layer is added. Otherwise the call must be repeated with the bootstrap that it lacks.
-    func add(_ layer: GateProtocol.SnapshotLayer, with built: BuiltBootstrap?) throws(StoreError) -> BootstrapRecipe? {
-        if let recipe: BootstrapRecipe = try addFileSystem(layer, with: built) { return recipe }
+    func add(_ layer: GateProtocol.SnapshotLayer, after results: StepResults) throws(StoreError) {
+        try addFileSystem(layer, after: results)
         if !layer.isRestored { skeletons.begin(.layer(layer.id)) }
         views.note(layer)
         _ = views.begin(prepareView)
-        return nil
     }
 
     /// Records a `showSnapshot` request; false if there are no views. It needs no turn.
@@ -86,10 +84,14 @@ final class SnapshotLayers: Sendable {
     private func prepareView(_ stack: GateProtocol.Stack) throws(StoreError) -> GateProtocol.SkeletonState {
         let ids: [UInt64] = stack.lowers.filter { links.image(of: $0) != nil }
         if promise(ids) == nil {
-            try images.turn.withLock { isStopping throws(StoreError) in
-                guard !isStopping else { throw StoreError(.busy, "chunkgate is stopping", errno: EAGAIN) }
-                _ = try mount(ids)
+            let mounted = Monitor<Result<Int, StoreError>?>(nil)
+            images.run { [self] results throws(StoreError) in
+                let incomplete: Int = try mount(ids, after: results)
+                mounted.update { $0 = .success(incomplete) }
+            } refuse: { error in
+                mounted.update { $0 = .failure(error) }
             }
+            _ = try mounted.wait { $0 }?.get()
         }
         // Its mount point would pass for an empty image.
         if let image: Digest = stack.image, !Mount.isMountPoint(store.directory.mountPoint(image)) {
@@ -100,20 +102,18 @@ final class SnapshotLayers: Sendable {
         return outcome.wait { $0 } ?? .missing
     }
 
-    private func addFileSystem(
-        _ layer: GateProtocol.SnapshotLayer, with built: BuiltBootstrap?
-    ) throws(StoreError) -> BootstrapRecipe? {
+    private func addFileSystem(_ layer: GateProtocol.SnapshotLayer, after results: StepResults) throws(StoreError) {
         let image: Digest = LayerLinks.image(for: layer)
         let linked: Digest? = links.image(of: layer.id)
         guard linked ?? image == image else {
             throw StoreError(.busy, "snapshot \(layer.id) already has another layer", errno: EEXIST)
         }
-        // The link was made before the build.
-        guard built == nil || linked != nil else {
+        // The link was made before the step.
+        guard !results.isRepeated || linked != nil else {
             throw StoreError(.notFound, "snapshot \(layer.id) was removed while its layer was added", errno: ENOENT)
         }
         let isThere: Bool = store.chain(of: image) != nil
-        if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return nil }
+        if layer.isRestored, linked != nil, isThere, hasSource(layer.chain) { return }
         guard
             let diffID: Digest = images.pulls.layer(layer.chain, of: layer.manifest)
                 ?? (layer.isRestored ? images.pulls.anyLayer(layer.chain) : nil)
@@ -121,7 +121,7 @@ final class SnapshotLayers: Sendable {
             if layer.isRestored, linked != nil, isThere,
                 tolerating("cannot load an image", { try isComplete(image) }) == true
             {
-                return nil
+                return
             }
             throw Self.missing(layer.chain)
         }
@@ -130,15 +130,15 @@ final class SnapshotLayers: Sendable {
         }
         unwanted.withLock { $0[image] = nil }
         if !isThere {
-            let stored: OCIImageRecord.Layer = try store.layers.layer(diffID)
-            guard let built else {
-                return BootstrapRecipe(kind: .single(layer), image: layer.manifest, layers: [stored])
+            let stored: [OCIImageRecord.Layer] = try results.layers([diffID], of: layer.manifest, in: store)
+            guard let built: BuiltBootstrap = results.built else {
+                throw StoreError(
+                    lacking: .build(BootstrapRecipe(kind: .single(layer), image: layer.manifest, layers: stored)))
             }
-            try make(image, of: stored, layer, from: try built.outcome(for: [stored]))
+            try make(image, of: stored[0], layer, from: try built.outcome(for: stored))
         }
         images.pulls.noteAdded(image, of: layer.chain)
-        if !layer.isRestored { try mounts.mount(layer.id, image) }
-        return nil
+        if !layer.isRestored { try mounts.mount(layer.id, image, after: results) }
     }
 
     private func make(
@@ -172,16 +172,31 @@ final class SnapshotLayers: Sendable {
     }
 
     /// Returns the number of incomplete layers. Damaged ones are removed, so that chunksnap can add them again.
-    func mount(_ ids: [UInt64]) throws(StoreError) -> Int {
+    func mount(_ ids: [UInt64], after results: StepResults) throws(StoreError) -> Int {
+        // Those that were mounted before a step must not count as idle.
+        if results.isRepeated { _ = mounts.promise(ids) }
+        var bytes: UInt64 = 0
         var damage: StoreError?
         for id in ids.reversed() {
             guard let image: Digest = links.image(of: id) else {
                 throw StoreError(.notFound, "snapshot \(id) has no layer", errno: ENOENT)
             }
-            do throws(StoreError) { try mounts.mount(id, image) } catch {
+            if !Mount.isMountPoint(store.directory.mountPoint(image)) {
+                // A mount takes longer with a larger bootstrap, so other requests get the turn in between.
+                if bytes > SlowStep.maxQuickBytes { throw StoreError(lacking: .read(image, bytes: 0) { _ in }) }
+                bytes += (try? store.records.bootstrapFile(image).size()) ?? 0
+            }
+            do throws(StoreError) { try mounts.mount(id, image, after: results) } catch {
+                if error.step != nil { throw error }
                 // A backing file may have been replaced, and then the next try succeeds.
                 images.remover.forgetMisplaced()
-                if tolerating("cannot mount a layer", { try mounts.mount(id, image) }) != nil { continue }
+                do throws(StoreError) {
+                    try mounts.mount(id, image, after: results)
+                    continue
+                } catch let again {
+                    if again.step != nil { throw again }
+                    ToleratedErrors.note("cannot mount a layer", again)
+                }
                 guard error.isDamage, !store.live.isAlive(image) else { throw error }
                 log.log(.warning, "damaged layer is replaced", ["snapshot": "\(id)", "error": "\(error)"])
                 tolerating("cannot remove a damaged layer", expecting: [ENOENT]) { try store.images.remove(image) }

@@ -76,17 +76,19 @@ final class ImageRecords: Sendable {
     /// Checks a bootstrap's digest again, before a mount: its file may have rotted since it was added. Then calls
     /// `body` with its bytes.
     func withBootstrap(
-        of image: StoredImage, _ body: (UnsafeRawBufferPointer) throws(StoreError) -> Void
+        of image: StoredImage, known: FileDigests = FileDigests(),
+        _ body: (UnsafeRawBufferPointer) throws(StoreError) -> Void
     ) throws(StoreError) {
-        try StoreFiles.withMapped(try bootstrap(of: image.digest)) { map throws(StoreError) in
-            let found = SHA256.hash(map)
-            guard found == image.digests.bootstrap else {
-                throw StoreError(
-                    .digestMismatch,
-                    "bootstrap of \(image.digest) hashes to \(found), expected "
-                        + "\(image.digests.bootstrap): remove the image and mount it again", errno: EIO)
-            }
-            try body(map)
+        let file: File = try bootstrap(of: image.digest)
+        let found: Digest = try attempt("bootstrap of image \(image.digest)") { () throws(SystemError) in
+            try known.digest(of: FileDigests.Input(file))
         }
+        guard found == image.digests.bootstrap else {
+            throw StoreError(
+                .digestMismatch,
+                "bootstrap of \(image.digest) hashes to \(found), expected "
+                    + "\(image.digests.bootstrap): remove the image and mount it again", errno: EIO)
+        }
+        try StoreFiles.withMapped(file, body)
     }
 }

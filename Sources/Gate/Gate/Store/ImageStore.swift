@@ -39,8 +39,10 @@ struct ImageStore {
     /// Begins to add an image from files that an unprivileged process handed over. Everything is copied, hashed from the
     /// copy and checked against the manifest, which must hash to `digest`. `names` replace the digests of the blobs. They
     /// need no trust, since a blob's chunk index decides on its bytes, and is a part of its key.
+    /// - Parameter prepare: called with the blobs and their chunk indexes before they are added.
     func addBlobs(
-        of digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil
+        of digest: Digest, manifest: File, bootstrap: File, indexes: [File], names: [Digest]? = nil,
+        prepare: ([(key: ResidencyMap.Key, index: File)]) throws(StoreError) -> Void = { _ in }
     ) throws(StoreError) -> NativeImage {
         let bytes = try attempt("read manifest of \(digest)") { () throws(SystemError) in
             try manifest.contents(limit: Limits.maxManifestSize)
@@ -59,6 +61,7 @@ struct ImageStore {
             }
             digests = named
         }
+        try prepare(Array(zip(digests.blobs, indexes)))
         var sizes: [UInt64] = []
         for (key, file) in zip(digests.blobs, indexes) { sizes.append(try blobs.addBlob(key, index: file)) }
         let size: UInt64 = try attempt("add image \(digest)") { () throws(SystemError) in try bootstrap.size() }

@@ -20,18 +20,25 @@ struct LayerFiles {
         try StoreFiles.read("\(path)/\(name)", limit: Limits.maxBootstrapSize)
     }
 
-    func sum() throws(SystemError) -> [UInt8] {
-        var sum = SHA256()
-        for name in ["index", "headers.zst"] { try contents(name).withUnsafeBytes { sum.update($0) } }
-        return Array(sum.finalize().hex.utf8)
+    /// The bytes whose digest is in `sum`.
+    func summedInput() throws(SystemError) -> FileDigests.Input {
+        try FileDigests.Input(File(path: headersPath, flags: O_RDONLY | O_NOFOLLOW), after: contents("index"))
+    }
+
+    /// Completes a staged layer whose headers are written. Its files are not synced, so a power cut may leave them torn
+    /// or empty. Their digest beside them tells.
+    func finish(index: Digest?) throws(SystemError) {
+        try StoreFiles.writeNew(path + "/index", Array((index?.hex ?? "").utf8))
+        try StoreFiles.writeNew(path + "/sum", Array(try summedInput().hash().hex.utf8))
+        // `StoreFiles.commit` would wait for this with the turn.
+        try File(path: headersPath, flags: O_RDONLY | O_NOFOLLOW).writeBack()
     }
 
     /// Whether a layer's files are as they were written. Earlier releases wrote no sum.
-    func isWhole() throws(SystemError) -> Bool {
-        guard Directory.exists(path + "/sum") else {
-            return try File(path: path + "/headers.zst", flags: O_RDONLY | O_NOFOLLOW).size() > 0
-        }
-        return try sum() == contents("sum")
+    func isWhole(known: FileDigests) throws(SystemError) -> Bool {
+        let input: FileDigests.Input = try summedInput()
+        guard Directory.exists(path + "/sum") else { return input.size > 0 }
+        return try Array(known.digest(of: input).hex.utf8) == contents("sum")
     }
 
     /// The digest of a layer's chunk index; nil for a layer without data.

@@ -58,25 +58,26 @@ struct LayerStore {
         try? BlobStore.complete(blob, index, from: directory.layer(draft.layer).staged.path + "/data")
     }
 
-    /// Puts a finished draft in its place. Its blob, if it has data, is complete in memory, and not yet durable.
-    func add(_ draft: any Draft, _ index: ChunkIndex) throws(StoreError) -> Blob? {
-        defer { withExtendedLifetime(draft) {} }
-        let temporary = directory.layer(draft.layer).staged.path
-        var blob: Blob?
-        if index.count > 0 {
-            let file: [UInt8] = Self.indexFile(index)
-            let key: ResidencyMap.Key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(file))
-            try attempt("add layer \(draft.layer)") { () throws(SystemError) in
-                try StoreFiles.writeNew(temporary + "/index.caibx", file)
-            }
-            blob = try blobs.addComplete(key, index, from: temporary)
-        }
+    /// Writes the rest of a finished draft's files, which hashes its headers. Returns the key of its blob, if it has data.
+    func stage(_ draft: any Draft, _ index: ChunkIndex) throws(StoreError) -> ResidencyMap.Key? {
+        let staged: LayerFiles = directory.layer(draft.layer).staged
+        let file: [UInt8] = Self.indexFile(index)
+        let key: ResidencyMap.Key? = index.count > 0 ? .init(blob: draft.layer, index: SHA256.hash(file)) : nil
         try attempt("add layer \(draft.layer)") { () throws(SystemError) in
-            // These are left when the layer has no data, or another image has brought its blob.
-            for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
-            try StoreFiles.writeNew(temporary + "/index", Array((blob?.key.index.hex ?? "").utf8))
-            try placeLayer(draft.layer)
+            try StoreFiles.writeNew(staged.path + "/index.caibx", file)
+            try staged.finish(index: key?.index)
         }
+        return key
+    }
+
+    /// Puts a staged draft in its place. Its blob, if it has data, is complete in memory, and not yet durable.
+    func add(_ draft: any Draft, _ index: ChunkIndex, as key: ResidencyMap.Key?) throws(StoreError) -> Blob? {
+        defer { withExtendedLifetime(draft) {} }
+        let temporary: String = directory.layer(draft.layer).staged.path
+        let blob: Blob? = try key.map { key throws(StoreError) in try blobs.addComplete(key, index, from: temporary) }
+        // These are left when the layer has no data, or another image has brought its blob.
+        for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
+        try placeLayer(draft.layer)
         if index.file != nil { blob?.noteProven() }
         return blob
     }
@@ -105,7 +106,6 @@ struct LayerStore {
                 try StoreFiles.writeNew(temporary + "/voucher", Array(indexer.utf8))
                 try StoreFiles.writeNew(temporary + "/key", Array((attestation.keyID?.hex ?? "").utf8))
             }
-            try StoreFiles.writeNew(temporary + "/index", Array((attestation.index?.hex ?? "").utf8))
         }
         if attestation.isOfFile {
             try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
@@ -118,13 +118,14 @@ struct LayerStore {
             // Headers that cannot be read would be in the way of the archive itself.
             try files.staged.eachEntry { _ in }
         }
+        try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
+            try files.staged.finish(index: attestation.index)
+        }
         try exclusively { () throws(StoreError) in
             if let digest: Digest = attestation.index, let index {
                 _ = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
             }
-            try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
-                try placeLayer(attestation.diffID)
-            }
+            try placeLayer(attestation.diffID)
         }
         return true
     }
@@ -140,21 +141,19 @@ struct LayerStore {
         }
     }
 
-    /// Puts a layer's directory in its place. Its files are not synced, so a power cut may leave them torn or empty.
-    /// Their digest beside them tells.
-    private func placeLayer(_ layer: Digest) throws(SystemError) {
-        let files: LayerFiles = directory.layer(layer)
-        try StoreFiles.writeNew(files.staged.path + "/sum", try files.staged.sum())
-        try StoreFiles.commit(files.path)
+    private func placeLayer(_ layer: Digest) throws(StoreError) {
+        try attempt("add layer \(layer)") { () throws(SystemError) in try StoreFiles.commit(directory.layer(layer).path)
+        }
         trust.noteReplaced(layer)
     }
 
     /// A layer's record; `.notFound` when the layer is not here, or damaged, so that it has to be brought again.
-    func layer(_ layer: Digest) throws(StoreError) -> OCIImageRecord.Layer {
-        guard try attempt("layer \(layer)", { () throws(SystemError) in try directory.layer(layer).isWhole() }) else {
+    func layer(_ layer: Digest, known: FileDigests = FileDigests()) throws(StoreError) -> OCIImageRecord.Layer {
+        let files: LayerFiles = directory.layer(layer)
+        guard try attempt("layer \(layer)", { () throws(SystemError) in try files.isWhole(known: known) }) else {
             throw StoreError(.notFound, "the metadata of layer \(layer) is damaged", errno: ENOENT)
         }
-        guard let index = try directory.layer(layer).indexDigest() else { return .init(diffID: layer, index: nil) }
+        guard let index = try files.indexDigest() else { return .init(diffID: layer, index: nil) }
         do throws(StoreError) { _ = try blobs.blob(.init(blob: layer, index: index)) } catch {
             guard error.isDamage else { throw error }
             throw StoreError(.notFound, "the data of layer \(layer) is not on this node: \(error)", errno: ENOENT)

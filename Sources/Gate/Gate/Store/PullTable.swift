@@ -26,6 +26,8 @@ struct PullTable {
 
     subscript(manifest: Digest) -> [Layer]? { pulls[manifest] }
     func manifests(listing chain: Digest) -> Set<Digest> { listers[chain] ?? [] }
+    /// It searches all pulls.
+    func lists(_ diffID: Digest) -> Bool { pulls.values.joined().contains { $0.diffID == diffID } }
     func fileSystems(of chain: Digest) -> Set<Digest> { snapshots[chain] ?? [] }
     /// It searches, so it is only for a file system whose own record is lost.
     func chain(ofFileSystem image: Digest) -> Digest? { snapshots.first { $0.value.contains(image) }?.key }

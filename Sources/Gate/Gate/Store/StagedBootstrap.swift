@@ -36,6 +36,9 @@ final class StagedBootstrap: Sendable {
 
     deinit { try? Directory.removeFlat(directory) }
 
+    /// The file that has `digest`, unless it is deferred. It is only named, since an open one counts as a use of its image.
+    func input() throws(SystemError) -> FileDigests.Input { try FileDigests.Input(File(naming: path)) }
+
     func move(to target: String) throws(StoreError) {
         try attempt("add a bootstrap") { () throws(SystemError) in try Directory.rename(path, to: target) }
         rmdir(directory)

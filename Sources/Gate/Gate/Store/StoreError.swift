@@ -16,11 +16,18 @@ struct StoreError: Error, CustomStringConvertible, Sendable {
     let message: String
     /// The errno behind `system`, or a fitting one for the wire.
     let errno: Int32
+    /// The work after which the request can be repeated.
+    private(set) var step: SlowStep?
 
     init(_ code: Code, _ message: String, errno: Int32) {
         self.code = code
         self.message = message
         self.errno = errno
+    }
+
+    init(lacking step: SlowStep) {
+        self.init(.busy, "the image is being prepared", errno: EAGAIN)
+        self.step = step
     }
 
     /// A failed system call, with what was being done.

@@ -1,4 +1,7 @@
 import ChunkCore
+import Glibc
+import ImageFormat
+import LinuxSystem
 
 /// An image on disk whose manifest was checked and whose blobs are open.
 struct StoredImage: Sendable {
@@ -30,4 +33,11 @@ struct StoredImage: Sendable {
     /// Whether a new mount should bypass the page cache of the backing files (docs/internals/kernel.md, law 28). That is
     /// safe only for synced data.
     var isReadDirectly: Bool { isLargeModel && fitsLoopDevices && blobs.allSatisfy(\.isFullyCached) }
+
+    /// Validates the bytes of its bootstrap, whose digest the caller has checked.
+    func tree(of bootstrap: [UInt8]) throws(SystemError) -> BootstrapTree {
+        do throws(ErofsError) { return try BootstrapTree(bootstrap, devices: blobs.map(\.boundaries.rawSize)) } catch {
+            throw SystemError(EINVAL, "read the bootstrap", "\(error)")
+        }
+    }
 }

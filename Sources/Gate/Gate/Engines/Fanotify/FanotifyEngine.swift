@@ -41,7 +41,7 @@ struct FanotifyEngine: Engine {
     func intercept(_ blob: Blob) throws(SystemError) { try mark(blob.data, in: shard(for: blob.inode)) }
     func bypass(_ blob: Blob) throws(SystemError) { try unmark(blob.data, in: shard(for: blob.inode)) }
 
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+    func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
         // Such a kernel has this engine only as long as mounts of an earlier gate need their marks.
         if !erofs.kernel.allowsFileMounts, image.fitsLoopDevices { return try mountOnLoopDevices(image) }
         if image.isReadDirectly {

@@ -151,13 +151,13 @@ extension FuseBased {
     }
 
     /// Mounts a model that has too many files for loop devices.
-    func mountWithoutLoopDevices(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
+    func mountWithoutLoopDevices(_ image: StoredImage, _ tree: TreeSource) throws(SystemError) {
         do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
-        try mountTree(image, bootstrap)
+        try mountTree(image, tree)
     }
 
-    func mountTree(_ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        try server.trees.mount(image, bootstrap: bootstrap, readAheadKiB: server.erofs.readAheadKiB)
+    func mountTree(_ image: StoredImage, _ tree: TreeSource) throws(SystemError) {
+        try server.trees.mount(image, tree: try tree(), readAheadKiB: server.erofs.readAheadKiB)
     }
 
     func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {

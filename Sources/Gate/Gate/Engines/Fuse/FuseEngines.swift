@@ -13,15 +13,15 @@ struct FuseEngine: FuseBased {
         return server.files.isUnderLoopDevices || server.erofs.kernel.hasUnsafeFileMounts ? .loopDevices : .deviceFiles
     }
 
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        guard KernelTest.hasErofs() else { return try mountTree(image, bootstrap) }
-        guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, bootstrap) }
+    func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
+        guard KernelTest.hasErofs() else { return try mountTree(image, tree) }
+        guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, tree) }
         if !image.blobs.allSatisfy(\.isFullyCached) {
             do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
         }
         try mountOnLoopDevices(image) { failure throws(SystemError) in
             guard failure.hasNoDevice else { throw failure.cause }
-            try mountTree(image, bootstrap)
+            try mountTree(image, tree)
         }
     }
 }
@@ -31,9 +31,9 @@ struct LoopEngine: FuseBased {
     let server: FuseServer
     var way: GateProtocol.ReadWay { server.trees.isEmpty ? .loopDevices : .trees }
 
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        guard KernelTest.hasErofs() else { return try mountTree(image, bootstrap) }
-        guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, bootstrap) }
+    func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
+        guard KernelTest.hasErofs() else { return try mountTree(image, tree) }
+        guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, tree) }
         try mountOnLoopDevices(image) { failure throws(SystemError) in throw failure.cause }
     }
 }
@@ -43,7 +43,7 @@ struct TreeEngine: FuseBased {
     let server: FuseServer
     let way: GateProtocol.ReadWay = .trees
 
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer) throws(SystemError) {
-        try mountTree(image, bootstrap)
+    func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
+        try mountTree(image, tree)
     }
 }

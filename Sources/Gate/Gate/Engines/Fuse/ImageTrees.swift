@@ -33,8 +33,7 @@ final class ImageTrees: ReaderLoop {
 
     // MARK: Mounts
 
-    /// Mounts an image. `bootstrap` has its verified bytes.
-    func mount(_ image: StoredImage, bootstrap: UnsafeRawBufferPointer, readAheadKiB: Int) throws(SystemError) {
+    func mount(_ image: StoredImage, tree: BootstrapTree, readAheadKiB: Int) throws(SystemError) {
         let (requests, mount) = try ImageTree.make(source: image.bootstrapPath)
         // It only names the image. An open file would keep the image in use until systemd has closed its copy.
         let file = try File(naming: image.bootstrapPath)
@@ -42,7 +41,7 @@ final class ImageTrees: ReaderLoop {
             table.last += 1
             return table.last
         }
-        let served = try served(number, image, bootstrap, requests: requests)
+        let served = served(number, image, tree, requests: requests)
         // The first request is answered before others get the descriptor. Refused, it would end the file system.
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
         defer { buffer.deallocate() }
@@ -89,7 +88,7 @@ final class ImageTrees: ReaderLoop {
                 let image = try blobs.load(digest)
                 try records.withBootstrap(of: image) { bytes throws(StoreError) in
                     do throws(SystemError) {
-                        let served = try served(number, image, bytes, requests: requests)
+                        let served = served(number, image, try image.tree(of: Array(bytes)), requests: requests)
                         table.withLock { $0.served[number] = served }
                     } catch { throw StoreError(error, "serve \(digest)") }
                 }
@@ -100,14 +99,8 @@ final class ImageTrees: ReaderLoop {
         }
     }
 
-    private func served(
-        _ number: Int, _ image: StoredImage, _ bootstrap: UnsafeRawBufferPointer, requests: File
-    ) throws(SystemError) -> Served {
-        let tree: BootstrapTree
-        do throws(ErofsError) {
-            tree = try BootstrapTree(Array(bootstrap), devices: image.blobs.map(\.boundaries.rawSize))
-        } catch { throw SystemError(EINVAL, "read the bootstrap", "\(error)") }
-        return Served(
+    private func served(_ number: Int, _ image: StoredImage, _ tree: BootstrapTree, requests: File) -> Served {
+        Served(
             tree: ImageTree(
                 image.digest, tree, blobs: image.blobs.map { .init(inode: $0.inode.inode, data: $0.reader) },
                 channel: FuseChannel(requests, number: number, slots: slots)),
