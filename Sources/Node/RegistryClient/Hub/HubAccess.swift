@@ -32,6 +32,10 @@ final class HubState: Sendable {
     let samples = KeyedSemaphore(each: 16, all: 32)
     /// Concurrent mounts of one repository take turns, so that the later ones find its small files cached.
     let semaphore = KeyedSemaphore(each: 1, all: 4)
+    /// So do the requests of the Hub service's clients for one small file.
+    let fileTurns = KeyedSemaphore(each: 1, all: .max)
+    /// Bounds the downloads for those requests.
+    let singleFiles = KeyedSemaphore(each: 4, all: 8)
     let lent = LentTokens()
     let peers: Mutex<(any SmallFilePeers)?> = Mutex(nil)
     let rateLimitEnd: Mutex<ContinuousClock.Instant?> = Mutex(nil)

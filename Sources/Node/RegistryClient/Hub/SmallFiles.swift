@@ -124,12 +124,14 @@ extension RegistryClient {
         guard file.size > 0, let id: String = file.gitID else { return [] }
         let bundle = SmallFileBundle([(id, file.size)], of: name, access: nil, self)
         do {
-            return try await hub.semaphore.run(SmallFileBundle.key(id, in: name)) {
-                if grant.isPublic { return try await fetch([file], bundle, at: grant.commit, access)[0] }
+            return try await hub.fileTurns.run(SmallFileBundle.key(id, in: name)) {
                 if let contents = bundle.cached { return contents[0] }
-                let bytes: [UInt8] = try await download(file, at: grant.commit, access)
-                bundle.store([bytes])
-                return bytes
+                return try await hub.singleFiles.run(name) {
+                    if grant.isPublic { return try await fetch([file], bundle, at: grant.commit, access)[0] }
+                    let bytes: [UInt8] = try await download(file, at: grant.commit, access)
+                    bundle.store([bytes])
+                    return bytes
+                }
             }
         } catch { throw error as? RegistryError ?? .cancellation }
     }
