@@ -27,7 +27,7 @@ package struct LayerKeys: Sendable {
     package let policy: SharingPolicy
     /// By `LayerPair.id`. An entry without a secret names a repository whose key is not known yet.
     package let ledger: FileLedger
-    /// Jobs for one manifest would repeat each other's requests.
+    /// Jobs for one manifest and repository would repeat each other's requests.
     private let semaphore = KeyedSemaphore(each: 1, all: .max)
 
     package init(_ dependencies: ImageDependencies, _ cluster: ClusterNode, policy: SharingPolicy) {
@@ -45,7 +45,8 @@ package struct LayerKeys: Sendable {
     /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
     package func keys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) async -> Keys {
         guard applies(to: manifest), !layers.isEmpty else { return [:] }
-        let found: Keys? = try? await semaphore.run(manifest.digest.hex) { await derive(layers, manifest) }
+        let job: String = "\(manifest.request.reference.name)@\(manifest.digest)"
+        let found: Keys? = try? await semaphore.run(job) { await derive(layers, manifest) }
         return found ?? [:]
     }
 
