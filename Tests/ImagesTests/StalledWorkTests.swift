@@ -1,21 +1,25 @@
+import AgentTelemetry
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Fetching
 import HTTPTransfer
 import OCISpec
 import Settings
+import Telemetry
 import TestSupport
 import Testing
 
 @testable import Agent
 @testable import AgentTestSupport
+@testable import Cluster
 @testable import Eviction
 @testable import ImageState
 @testable import Images
 @testable import PullTestSupport
 @testable import RegistryClient
 
-/// The pools of docs/internals/fairness.md that need no rule, each with stalled work and a small request.
+/// Pools and locks of docs/internals/fairness.md, each with stalled work and a small request.
 @Suite(.timeLimit(.minutes(2))) struct StalledWorkTests {
     private func push(_ number: UInt8, to fixture: AgentFixture) async throws -> TestImage {
         try await TestImage.push(
@@ -48,6 +52,62 @@ import Testing
             #expect(removed.map(\.manifestDigest) == [small.manifest])
             release.finish()
             await stalled.value
+        }
+    }
+
+    @Test(arguments: [false, true])
+    func aNativeImageIsPulledWhileAnotherRepositoryStallsItsParts(hasIndexes: Bool) async throws {
+        let (fixture, silent) = (try AgentFixture(), try RegistryFixture.start())
+        let image: TestImage = try await push(1, to: fixture)
+        let copy = try await TestImage.push(image.raw, to: "\(silent.host)/copy:1", compressed: true, host: silent.host)
+        try #require(copy.manifest == image.manifest)
+        try await fixture.run(fixture.onlyWhatIsRead, others: [silent.host]) { agent in
+            let images = agent.images
+            let slow: ResolvedManifest = try await images.resolver.resolve(copy.reference, for: nil).manifest
+            if hasIndexes { _ = try await images.opener.challenge(slow) }
+            silent.pause()
+            defer { silent.resume() }
+            async let first = images.opener.open(slow, name: copy.reference, mount: true)
+            async let second = images.opener.open(slow, name: copy.reference, mount: true)
+            let hasBegun: @Sendable @ImageActor () -> Bool = {
+                images.locks.isBusy(image.manifest) || images.locks.held[image.manifest] != nil
+            }
+            try #require(await Wait.eventually(.seconds(20)) { await hasBegun() })
+            let request = ContainerPullRequest(manifestDigest: image.manifest, reference: image.reference)
+            let pull = Task { try await agent.service.pullForContainers(request) { _ in }.outcome }
+            try #require(await Wait.eventually(.seconds(20)) { await images.table.isMounted(image.manifest) })
+            #expect(try await pull.value == .mounted)
+            silent.resume()
+            _ = try await (first, second)
+            #expect(agent.metrics.imageParts["registry"].value / 4096 == 2, "one bootstrap from each repository")
+        }
+    }
+
+    /// - Parameter isKeyed: the stalled repository needs no question to its registry, and joins the peers first.
+    @Test(arguments: [false, true]) func aStalledRepositoryDoesNotDecideHowAnImageIsShared(isKeyed: Bool) async throws {
+        let (nodes, silent) = (try await SeededCluster(imageSeed: 1), try SilentServer())
+        let (image, copy) = (nodes.image, try Reference("\(silent.host)/copy:1"))
+        func configure(_ settings: inout AgentSettings) throws {
+            if isKeyed { settings.cluster.keyedImages = [try #require(RepositoryPattern(copy.name))] }
+        }
+        try await nodes.run(node: 0, without: AgentFixture.Download.allCases, configure) { node in
+            let images = node.agent.images
+            // With containerd's hosts, registries are asked whether an image is public.
+            var configuration: RegistryConfiguration = node.agent.registry.configuration
+            configuration.routes = HostRoutes(path: node.fixture.directory.path + "/hosts")
+            configuration.hosts[silent.host] = HostConfiguration(usesPlainHTTP: true)
+            node.agent.registry.reconfigure(configuration)
+            let bytes: [UInt8] = try await images.resolver.resolve(image.reference, for: nil).manifest.bytes
+            let slow = try ResolvedManifest(
+                digest: image.manifest, bytes: bytes, origins: [ImageOrigin(reference: copy, provenAt: 0)])
+            let stalled = Task { try await images.opener.open(slow, name: nil, mount: true) }
+            try #require(await Wait.eventually(.seconds(20)) { silent.isAsked })
+            #expect(await images.locks.waitUntilIdle([image.manifest], until: .now + .seconds(5)))
+            try await mountAndRead(image, node.agent, node.fixture)
+            #expect(node.cluster.images.isPublic(image.manifest))
+            stalled.cancel()
+            _ = await stalled.result
+            #expect(node.cluster.images.isPublic(image.manifest))
         }
     }
 

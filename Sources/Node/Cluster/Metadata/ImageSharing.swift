@@ -127,6 +127,9 @@ package final class ImageSharing: Sendable {
     /// False until the image has joined.
     package func isPrivate(_ image: Digest) -> Bool { images.withLock { $0.all[image]?.key != nil } }
 
+    /// The repository with which the image has joined.
+    package func repository(of image: Digest) -> String? { images.withLock { $0.all[image]?.repository } }
+
     /// The name under which the cluster view shows an image to every member.
     package func publicRepository(of image: Digest) -> String? {
         images.withLock { $0.all[image]?.identity.publicRepository }

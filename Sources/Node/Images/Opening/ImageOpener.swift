@@ -34,6 +34,14 @@ package struct ImageOpener {
     let replayer: TraceReplayer
     let pulls: PullSources
     let access: ImageAccess
+    /// Requests for a new native image from one repository take turns, so that only the first downloads its parts.
+    let nativeTurns = KeyedSemaphore(each: 1, all: .max)
+
+    /// What a request has for a new native image when it takes the image's lock.
+    private struct Fetched {
+        let documents: [File]
+        let lookup: TraceLookup?
+    }
 
     /// A proof takes a second attempt. A further one follows only if images come or go meanwhile.
     private static let maxAttempts: Int = 4
@@ -45,6 +53,13 @@ package struct ImageOpener {
         let isForContainers: Bool = name != nil && hydrator.requestedForContainers.contains(manifest.digest)
         let admission: ImageAccess.Admission = try await access.admit(
             manifest, caller: isForContainers ? pulls.unconfirmedClient(of: manifest.request.reference) : nil)
+        if case .chunkd = manifest.content, table.states[manifest.digest] == nil {
+            return try await nativeTurns.run("\(manifest.request.reference.name)@\(manifest.digest)") { @Sendable in
+                try await locks.holding(manifest.digest) {
+                    try await openNative(manifest, admission, name: name, mount: mount)
+                }
+            }
+        }
         return try await space.keepingLayers(of: manifest) {
             let pulled: ResolvedManifest = try await download(manifest, progress)
             do { return try await openDownloaded(pulled, admission, name: name, mount: mount, progress) } catch
@@ -54,6 +69,50 @@ package struct ImageOpener {
                 return try await openDownloaded(again, admission, name: name, mount: mount, progress)
             }
         }
+    }
+
+    /// Gets the parts without the image's lock, so that a slow repository does not delay a pull from another one.
+    private func openNative(
+        _ requested: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool
+    ) async throws -> GateProtocol.ImageInfo {
+        var isNew: Bool { table.states[requested.digest] == nil }
+        let manifest: ResolvedManifest = await peers.deciding(try await pull(await recorder.withOrigins(requested)))
+        let lookup: TraceLookup? = mount && isNew ? replayer.lookForTrace(manifest, known: nil) : nil
+        do {
+            await locks.exclusively(manifest.digest) { if isNew { await joinPeers(manifest) } }
+            var fetched: Fetched?
+            if isNew {
+                let kind: any ImageKind = kinds.of(manifest)
+                async let documents: [File] = kind.documents()
+                // The content store keeps the chunk indexes and seek tables.
+                _ = try await kind.blobs(isNew: true)
+                fetched = Fetched(documents: try await documents, lookup: lookup)
+            }
+            return try await authorizeAndOpen(manifest, admission, name: name, mount: mount, fetched: fetched) {
+                try await pull($0)
+            }
+        } catch {
+            lookup?.cancel()
+            await locks.exclusively(manifest.digest) { if isNew { leavePeers(manifest) } }
+            throw error
+        }
+    }
+
+    /// The repository that opens an image decides how it is shared, and not one that is still downloading its parts. The
+    /// caller holds the image's lock.
+    private func joinPeers(_ manifest: ResolvedManifest) async {
+        if table.states[manifest.digest] == nil,
+            let joined = dependencies.cluster?.images.repository(of: manifest.digest),
+            joined != manifest.reference.name
+        {
+            leavePeers(manifest)
+        }
+        await peers.join(manifest, isMounting: true)
+    }
+
+    /// Peers must not wait for parts and chunks that this node will not have.
+    private func leavePeers(_ manifest: ResolvedManifest) {
+        dependencies.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
     }
 
     /// Gets the missing layers without the image's lock, which its readers need after a reload of the gate, and pods for
@@ -175,9 +234,11 @@ package struct ImageOpener {
     /// Leaves the image's lock for a proof, so that a slow repository delays no other tenant.
     /// - Parameter update: brings the manifest up to date, under the lock.
     private func authorizeAndOpen(
-        _ manifest: ResolvedManifest, _ admitted: ImageAccess.Admission, name: String?, mount: Bool,
+        _ pulled: ResolvedManifest, _ admitted: ImageAccess.Admission, name: String?, mount: Bool,
+        fetched: Fetched? = nil,
         update: @ImageActor (ResolvedManifest) async throws -> ResolvedManifest
     ) async throws -> GateProtocol.ImageInfo {
+        let manifest: ResolvedManifest = await peers.deciding(await recorder.withOrigins(pulled))
         let isForUse: Bool = mount || name != nil || manifest.request.priority == .prefetch
         var admission: ImageAccess.Admission = admitted
         for _ in 0..<Self.maxAttempts {
@@ -185,7 +246,8 @@ package struct ImageOpener {
                 return try await locks.exclusively(manifest.digest) { [admission] in
                     let current: ResolvedManifest = try await update(await recorder.withOrigins(manifest))
                     return try await openNow(
-                        access.authorize(current, admission, isForUse: isForUse), name: name, mount: mount)
+                        access.authorize(current, admission, isForUse: isForUse), name: name, mount: mount,
+                        fetched: fetched)
                 }
             } catch let unproven as ImageAccess.Unproven {
                 admission = try await locks.holding(manifest.digest) { [access, kinds, admission] in
@@ -202,18 +264,21 @@ package struct ImageOpener {
     }
 
     private func openNow(
-        _ image: AuthorizedImage, name: String?, mount: Bool, replaysTrace: Bool = false
+        _ image: AuthorizedImage, name: String?, mount: Bool, replaysTrace: Bool = false, fetched: Fetched? = nil
     ) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
         let isNewShare: Bool = manifest.request.isRetention && known == nil
         if isNewShare { table.retained.insert(manifest.digest) }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
-        let lookup = mount || replaysTrace ? replayer.lookForTrace(manifest, known: replaysTrace ? nil : known) : nil
+        var lookup: TraceLookup? = known == nil ? fetched?.lookup : nil
+        if lookup == nil, mount || replaysTrace {
+            lookup = replayer.lookForTrace(manifest, known: replaysTrace ? nil : known)
+        }
         do {
-            await peers.join(manifest, isMounting: true)
+            await joinPeers(manifest)
             if isNewShare { try await evictor.kept.withhold(manifest.digest) }
-            var (opened, blobs) = try await openKnownOrNew(image, mount: mount)
+            var (opened, blobs) = try await openKnownOrNew(image, fetched?.documents, mount: mount)
             if image.isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
             var tries = 0
             while true {
@@ -271,13 +336,13 @@ package struct ImageOpener {
         }
     }
 
-    private func openKnownOrNew(_ image: AuthorizedImage, mount: Bool) async throws -> (GateClient.Opened, [BlobParts])
-    {
+    private func openKnownOrNew(_ image: AuthorizedImage, _ documents: [File]?, mount: Bool) async throws -> (
+        GateClient.Opened, [BlobParts]
+    ) {
         let manifest: ResolvedManifest = image.manifest
         guard table.states[manifest.digest] == nil else { return try await openKnown(image, mount: mount) }
-        do { return try await openNew(image, mount: mount) } catch {
-            // Peers must not wait for chunks that this node will not have.
-            dependencies.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
+        do { return try await openNew(image, documents, mount: mount) } catch {
+            leavePeers(manifest)
             dependencies.fetchQueue.post(.removed(manifest.digest, manifest.keys))
             throw error
         }
@@ -296,12 +361,13 @@ package struct ImageOpener {
         }
     }
 
-    /// Opens an image by giving the gate all parts. Its documents, which may be large, are fetched while the others are.
-    private func openNew(_ image: AuthorizedImage, mount: Bool) async throws -> (GateClient.Opened, [BlobParts]) {
-        let kind: any ImageKind = kinds.of(image.manifest)
-        async let documents: [File] = kind.documents()
+    /// Opens an image by giving the gate all parts.
+    /// - Parameter documents: nil unless they were fetched ahead.
+    private func openNew(_ image: AuthorizedImage, _ documents: [File]? = nil, mount: Bool) async throws -> (
+        GateClient.Opened, [BlobParts]
+    ) {
         let blobs: [BlobParts] = try await prepare(image.manifest, mount: mount, isNew: true)
-        let files: [File] = try await documents
+        let files: [File] = if let documents { documents } else { try await kinds.of(image.manifest).documents() }
         return (
             try await space.inGate { try await image.open(in: dependencies.gate, files, blobs, mount: mount) }, blobs
         )

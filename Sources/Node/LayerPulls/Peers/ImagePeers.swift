@@ -26,11 +26,20 @@ package struct ImagePeers: Sendable {
             isMounting: isMounting)
     }
 
+    /// The manifest with the decision that `join` needs, which may take a request to its repository.
+    package func deciding(_ manifest: ResolvedManifest) async -> ResolvedManifest {
+        guard dependencies.cluster != nil else { return manifest }
+        var decided: ResolvedManifest = manifest
+        decided.sharing.updateValue(await sharing(of: manifest), forKey: manifest.reference.name)
+        return decided
+    }
+
     /// Nil when the image is not shared with peers. The repository that decides is `origin`, or else its best one.
     package func sharing(of manifest: ResolvedManifest, at origin: Reference? = nil) async -> SharingPolicy.SharingKey?
     {
         // Visibility is recorded per image, and origins from the catalogue have no digest.
         let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
+        if let decided = manifest.sharing[reference.name] { return decided }
         return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
             await dependencies.registry.isAnonymous(reference, model: manifest.isModel ? manifest.document : nil)
         }
