@@ -117,7 +117,10 @@ package final class Prover: Sendable {
         // The choice is fixed, so that retries cannot find a chunk that the tenant happens to know.
         let chunk: Int = layout.index.count / 2
         for isRetry in [false, true] {
-            if try await serves(chunk, of: blob, origin, registry, isRetry: isRetry) { return }
+            let isServed: Bool = try await LargeWindow.claiming(for: origin.name) {
+                try await serves(chunk, of: blob, origin, registry, $0, isRetry: isRetry)
+            }
+            if isServed { return }
         }
         throw RegistryError(
             .digestMismatch,
@@ -126,7 +129,8 @@ package final class Prover: Sendable {
 
     /// A retry bypasses caches and gzip checkpoints, since either may be at fault.
     private func serves(
-        _ chunk: Int, of blob: BlobParts, _ origin: Reference, _ registry: RegistryClient, isRetry: Bool
+        _ chunk: Int, of blob: BlobParts, _ origin: Reference, _ registry: RegistryClient, _ window: LargeWindow,
+        isRetry: Bool
     ) async throws -> Bool {
         let (layout, stored): (BlobLayout, Descriptor) = (blob.description.layout, blob.description.stored)
         let planned: Range<UInt64> = layout.storedRange(of: chunk..<chunk + 1)
@@ -145,7 +149,7 @@ package final class Prover: Sendable {
             try? LayerSource.reader(
                 chunk..<chunk + 1, layout, compression, data,
                 at: checkpoints.map { ($0, $0.table.checkpoint(of: chunk)) },
-                isChecked: true)
+                isChecked: true, claiming: window)
         }
         guard let reader else { return false }
         while !reader.isComplete, !rest.isEmpty {
@@ -153,7 +157,7 @@ package final class Prover: Sendable {
             reader.decoder.add(try await read(rest.lowerBound..<end))
             rest = end..<rest.upperBound
             do { _ = try await work.run { try reader.pass { _ in .continue } } } catch {
-                if (error as? ZstandardError)?.code == .busy { throw error }
+                if error is LargeWindow.Unavailable { throw error }
                 return false
             }
         }

@@ -20,6 +20,7 @@ package final class LayerDecoder: @unchecked Sendable {
     private var declared: MediaTypes.LayerCompression?
     private var gzip: SpanReader?
     private var zstd: StreamDecompressor?
+    private let largeWindow: LargeWindow
     private var input: [UInt8] = []
     private var taken = 0
     /// Bytes that went in and came out. They are only right for a decoder that began at the beginning.
@@ -47,7 +48,11 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     /// Begins at the beginning of a layer.
-    package init(_ compression: MediaTypes.LayerCompression, notingCheckpoints noting: Noting? = nil) throws {
+    package init(
+        _ compression: MediaTypes.LayerCompression, notingCheckpoints noting: Noting? = nil,
+        claiming largeWindow: LargeWindow = LargeWindow(for: nil)
+    ) throws {
+        self.largeWindow = largeWindow
         declared = compression
         try begin(compression)
         guard let noting else { return }
@@ -65,19 +70,18 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     /// Whether a decompressor has rejected its input.
-    package static func isDamage(_ error: any Error) -> Bool {
-        if let error = error as? ZstandardError { return error.code != .busy }
-        return error is DeflateError
-    }
+    package static func isDamage(_ error: any Error) -> Bool { error is ZstandardError || error is DeflateError }
 
     private static func zstdReader() throws -> StreamDecompressor {
         try StreamDecompressor(limit: limit, maxWindowLog: StreamDecompressor.maxLayerWindowLog)
     }
 
     /// Begins at a checkpoint. The first byte to add is the checkpoint's `firstByte`.
-    package init(_ compression: MediaTypes.LayerCompression, at checkpoint: GzipCheckpoints.Checkpoint, window: [UInt8])
-        throws
-    {
+    package init(
+        _ compression: MediaTypes.LayerCompression, at checkpoint: GzipCheckpoints.Checkpoint, window: [UInt8],
+        claiming largeWindow: LargeWindow = LargeWindow(for: nil)
+    ) throws {
+        self.largeWindow = largeWindow
         switch compression {
         case .none: break
         case .gzip:
@@ -129,6 +133,7 @@ package final class LayerDecoder: @unchecked Sendable {
             try gzip?.feed(bytes, take)
         } else if zstd != nil {
             try zstd?.feed(bytes, take)
+            if zstd?.fillsLargeWindow == true, !largeWindow.take() { throw LargeWindow.Unavailable() }
         } else {
             try take(bytes)
         }

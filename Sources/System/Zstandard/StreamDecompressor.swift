@@ -1,5 +1,4 @@
 import CZstd
-import Synchronization
 
 /// Decompresses a zstd stream of any number of frames piece by piece, as the layers of OCI images arrive.
 ///
@@ -11,12 +10,6 @@ package struct StreamDecompressor: ~Copyable {
     /// Largest window of a layer: 512 MiB, which containerd accepts. Only as much of it as a frame fills takes memory.
     package static let maxLayerWindowLog: Int32 = 29
 
-    /// Limit of streams per process that have filled more than 128 MiB of their window: 2 × 512 MiB = 1 GiB. A few
-    /// kilobytes of input can fill a window, so without it one image could exhaust the agent's memory.
-    package static let maxLargeStreams: Int = 2
-    private static let largeStreams: Mutex<Int> = Mutex(0)
-
-    private var isLarge: Bool = false
     private let context: OpaquePointer
     private let limit: UInt64
     private let windowLog: Int32
@@ -36,26 +29,13 @@ package struct StreamDecompressor: ~Copyable {
         output = [UInt8](repeating: 0, count: ZSTD_DStreamOutSize())
     }
 
-    deinit {
-        ZSTD_freeDCtx(context)
-        if isLarge { Self.largeStreams.withLock { $0 -= 1 } }
-    }
+    deinit { ZSTD_freeDCtx(context) }
 
-    private mutating func admitIfLarge() throws(ZstandardError) {
+    /// Whether it has filled more than 128 MiB of its window.
+    package var fillsLargeWindow: Bool {
         let usual: Int = 1 << Self.maxWindowLog
         // A context has some buffers beside its window.
-        guard !isLarge, produced > usual, ZSTD_sizeof_DCtx(context) > usual + 4 << 20 else { return }
-        isLarge = Self.largeStreams.withLock { count in
-            guard count < Self.maxLargeStreams else { return false }
-            count += 1
-            return true
-        }
-        guard isLarge else {
-            throw ZstandardError(
-                .busy,
-                "\(Self.maxLargeStreams) other layers with a zstd window above 128 MiB are being decompressed: try again"
-            )
-        }
+        return produced > usual && ZSTD_sizeof_DCtx(context) > usual + 4 << 20
     }
 
     /// Takes the next bytes and hands on their output in pieces of at most 128 KiB.
@@ -84,7 +64,6 @@ package struct StreamDecompressor: ~Copyable {
             isFull = written == output.count && !isAtFrameEnd
             produced += UInt64(written)
             guard produced <= limit else { throw ZstandardError(.limitExceeded, "more than \(limit) bytes of output") }
-            try admitIfLarge()
             try output.withUnsafeBytes { try take(UnsafeRawBufferPointer(rebasing: $0[..<written])) }
         }
     }

@@ -10,8 +10,6 @@ package struct ZstandardError: Error, Equatable, Sendable, CustomStringConvertib
         case unsupported
         /// Output would pass the limit given.
         case limitExceeded = "limit_exceeded"
-        /// Other streams use the memory that is set aside for large windows. The bytes are not at fault.
-        case busy
         /// libzstd refused for a reason of its own.
         case library
     }

@@ -67,7 +67,7 @@ struct LayerFiles {
     func requireInvalidBytes(_ error: any Error) throws(StoreError) {
         switch error {
         case is LayerError: return
-        case let error as ZstandardError where ![.busy, .library].contains(error.code): return
+        case let error as ZstandardError where error.code != .library: return
         case let error as StoreError: throw error
         case let error as SystemError: throw StoreError(error, "read layer \(layer)")
         default: throw StoreError(.system, "read layer \(layer): \(error)", errno: EIO)

@@ -54,7 +54,9 @@ extension LayerPuller {
                 var entry: DownloadQueue.Download = source.download(name, blob: layer.descriptor.digest, isFile: false)
                 entry.verifiedLayer = layer.diffID
                 let (flight, isNew) = engine.proofs.begin(name.hex) { [entry] in
-                    try await engine.writing(entry) { try await verify(layer, source, spool, limit: limit) }
+                    try await LargeWindow.claiming(for: source.origin.name) { window in
+                        try await engine.writing(entry) { try await verify(layer, source, spool, window, limit: limit) }
+                    }
                 }
                 defer { if isNew { flight.cancel() } }
                 do { try await wait(forProof: flight, name, source, isOwn: isNew) } catch {
@@ -86,7 +88,9 @@ extension LayerPuller {
         }
     }
 
-    private func verify(_ layer: OCIImage.Layer, _ source: PieceSource, _ spool: LayerSpool?, limit: UInt64)
+    private func verify(
+        _ layer: OCIImage.Layer, _ source: PieceSource, _ spool: LayerSpool?, _ window: LargeWindow, limit: UInt64
+    )
         async throws
     {
         if layers.isObtained(layer.pair) { return }
@@ -94,7 +98,7 @@ extension LayerPuller {
         var download = PieceDownload(table: table, store: spool, source: source)
         download.source.timeout = .zero
         defer { table.freeBuffers() }
-        do { try await compare(layer, download, limit: limit) } catch {
+        do { try await compare(layer, download, window, limit: limit) } catch {
             // Peers must not get these pieces.
             if Self.isOfBytes(error) || (error as? AgentError)?.code == .image {
                 _ = await download.noteDigestMismatch()
@@ -106,7 +110,9 @@ extension LayerPuller {
     }
 
     /// A sample would not do: most of a private layer may be public.
-    private func compare(_ layer: OCIImage.Layer, _ download: PieceDownload, limit: UInt64) async throws {
+    private func compare(_ layer: OCIImage.Layer, _ download: PieceDownload, _ window: LargeWindow, limit: UInt64)
+        async throws
+    {
         let mismatch = AgentError(
             .image,
             "layer \(layer.descriptor.digest) of \(download.source.origin.name) does not have the diff ID "
@@ -114,7 +120,7 @@ extension LayerPuller {
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.diffID, guaranteed: Self.proofPiecesAtOnce, extra: SharedAllowance(0), download.bytes)
         defer { pieces.close() }
-        let decoder = try LayerDecoder(layer.compression)
+        let decoder = try LayerDecoder(layer.compression, claiming: window)
         let archive = ArchiveHash()
         while let piece = try await pieces.next(window: Self.proofPiecesAtOnce) {
             decoder.add(piece.value)

@@ -15,7 +15,6 @@ import Logging
 import OCISpec
 import RegistryClient
 import Telemetry
-import Zstandard
 
 /// What a pull can use besides the registry.
 package struct DownloadContext: Sendable {
@@ -157,8 +156,9 @@ package struct LayerPuller: Sendable {
             // The call that began this may be cancelled before it ends.
             shared?.begin()
             defer { shared?.end() }
-            try await engine.writing(source.download(layer.diffID, blob: layer.descriptor.digest, isFile: false)) {
-                try await fetch(layer, of: origins, routes, progress)
+            let entry = source.download(layer.diffID, blob: layer.descriptor.digest, isFile: false)
+            try await LargeWindow.claiming(for: source.origin.name) { window in
+                try await engine.writing(entry) { try await fetch(layer, of: origins, routes, window, progress) }
             }
         }
         let silence: SilenceWatch? = source.fetcher.silence
@@ -174,7 +174,8 @@ package struct LayerPuller: Sendable {
     }
 
     /// containerd would have a download of its own by now, unless another pull is getting the very same blob. So a pull
-    /// for containers does not wait long for a slot, for another blob that claims this diff ID, or for a silent repository.
+    /// for containers does not wait long for a slot or a large zstd window, for another blob that claims this diff ID, or
+    /// for a silent repository.
     private func wait(
         for flight: SingleFlight<Digest, Void>.Flight, of layer: OCIImage.Layer, among siblings: [Digest], isOwn: Bool,
         _ silence: SilenceWatch?
@@ -199,7 +200,7 @@ package struct LayerPuller: Sendable {
 
     /// Follows the layer's plan. `origins` is not empty.
     private func fetch(
-        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: DownloadContext,
+        _ layer: OCIImage.Layer, of origins: [PieceSource], _ routes: DownloadContext, _ window: LargeWindow,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws {
         let shared: LayerSpool? = routes.pieces[layer.descriptor.digest]
@@ -228,7 +229,7 @@ package struct LayerPuller: Sendable {
                 var download = PieceDownload(table: table, store: shared, source: origins[number])
                 download.source.timeout = number == origins.count - 1 ? Self.timeout : .zero
                 do {
-                    if try await fetchUnlessIndexed(layer, download, routes, progress) {
+                    if try await fetchUnlessIndexed(layer, download, routes, window, progress) {
                         if table.isFromPeers { plan.notePiecesFromPeers() }
                         await routes.onWritten(layer, download.source.origin, plan)
                     }
@@ -257,7 +258,7 @@ package struct LayerPuller: Sendable {
     }
 
     private static func described(_ error: any Error, of layer: OCIImage.Layer) -> any Error {
-        guard isOfBytes(error) || error is ZstandardError, !(error is AgentError) else { return error }
+        guard isOfBytes(error), !(error is AgentError) else { return error }
         return AgentError(.image, "layer \(layer.descriptor.digest) cannot be decompressed: \(error)")
     }
 
@@ -293,7 +294,7 @@ package struct LayerPuller: Sendable {
 
     /// A download that is awaited and has far to go loses its draft when the layer's index appears.
     private func fetchUnlessIndexed(
-        _ layer: OCIImage.Layer, _ download: PieceDownload, _ routes: DownloadContext,
+        _ layer: OCIImage.Layer, _ download: PieceDownload, _ routes: DownloadContext, _ window: LargeWindow,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
         let remaining = Monitor<UInt64>(layer.descriptor.size)
@@ -302,7 +303,7 @@ package struct LayerPuller: Sendable {
             return download.source.isBackground(layer.diffID) ? .notYet : await routes.lookForIndex(layer)
         }
         let isWritten: Bool? = try await watch.during {
-            try await fetch(layer, download) { bytes in
+            try await fetch(layer, download, window) { bytes in
                 remaining.withLock { $0 -= min($0, bytes) }
                 progress(bytes)
             }
@@ -313,11 +314,11 @@ package struct LayerPuller: Sendable {
 
     /// False if the gate had the layer.
     private func fetch(
-        _ layer: OCIImage.Layer, _ download: PieceDownload,
+        _ layer: OCIImage.Layer, _ download: PieceDownload, _ window: LargeWindow,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> Bool {
         let written: GzipCheckpoints.Notes?? = try await LayerFeed.writing(layer.diffID, to: gate, on: work) {
-            try await write(layer, download, to: &$0, progress)
+            try await write(layer, download, to: &$0, claiming: window, progress)
         }
         guard let notes = written else {
             progress(layer.descriptor.size)
@@ -340,14 +341,15 @@ package struct LayerPuller: Sendable {
 
     /// Gives the gate a whole layer. Returns the checkpoints where it can be entered.
     private func write(
-        _ layer: OCIImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed,
+        _ layer: OCIImage.Layer, _ download: PieceDownload, to feed: inout LayerFeed, claiming large: LargeWindow,
         _ progress: @escaping @Sendable (UInt64) -> Void
     ) async throws -> GzipCheckpoints.Notes? {
         let size = layer.descriptor.size
         // A checkpoint for each MiB takes a fifth of the inflating thread. Only repairs use them, and peers
         // that fall back to the registry.
         let spacing: UInt64 = GzipCheckpoints.wideSpacing * (size < 64 << 20 ? 1 : 4)
-        let decoder = try LayerDecoder(layer.compression, notingCheckpoints: .every(spacing, size: size))
+        let decoder = try LayerDecoder(
+            layer.compression, notingCheckpoints: .every(spacing, size: size), claiming: large)
         let table: PieceTable = download.table
         var pieces: OrderedDownload<[UInt8]> = download.pieces(
             of: layer.diffID, guaranteed: PieceWindow.bounds.lowerBound, extra: extraRanges, download.bytes)

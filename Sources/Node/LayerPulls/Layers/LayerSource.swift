@@ -7,7 +7,6 @@ import ImageFormat
 import ImageState
 import LazyIndex
 import OCISpec
-import Zstandard
 
 /// Brings chunks of OCI layers from a source that has only their compressed archives. All other blobs, such as
 /// the files of models, are plain ranges and are left to the source itself.
@@ -65,7 +64,7 @@ package struct LayerSource: ChunkSource {
             reader = try await work.run {
                 try Self.reader(
                     request.plan.chunks, request.description.layout, compression, data, at: entrance,
-                    isChecked: request.plan.bypassCaches)
+                    isChecked: request.plan.bypassCaches, claiming: LargeWindow(for: request.reference.name))
             }
         } catch {
             pieces.stop()
@@ -98,7 +97,7 @@ package struct LayerSource: ChunkSource {
             await layers.forgetCheckpoints(of: request.pair)
         }
         guard !reader.isComplete, end.failure == nil, !Task.isCancelled else { return end }
-        if let busy = damage as? ZstandardError, busy.code == .busy { throw busy }
+        if let refusal = damage as? LargeWindow.Unavailable { throw refusal }
         // Either the bytes are wrong, or the checkpoint where reading began. The first try blames a cache, the second one the
         // checkpoint, and only a read from the beginning the registry. Then the checkpoints lead past the damage again.
         let isOfCheckpoint = isSecondTry && !isWhole
@@ -121,11 +120,14 @@ package struct LayerSource: ChunkSource {
     /// Makes the reader for chunks of a layer. It blocks.
     package static func reader(
         _ chunks: Range<Int>, _ layout: BlobLayout, _ compression: MediaTypes.LayerCompression, _ data: LayerData,
-        at entrance: (KnownLayers.Checkpoints, GzipCheckpoints.Checkpoint)?, isChecked: Bool
+        at entrance: (KnownLayers.Checkpoints, GzipCheckpoints.Checkpoint)?, isChecked: Bool,
+        claiming large: LargeWindow
     ) throws -> LayerReader {
-        let decoder = try entrance.map { try LayerDecoder(compression, at: $1, window: try $0.window(of: $1)) }
+        let decoder = try entrance.map {
+            try LayerDecoder(compression, at: $1, window: try $0.window(of: $1), claiming: large)
+        }
         return LayerReader(
-            try decoder ?? LayerDecoder(compression),
+            try decoder ?? LayerDecoder(compression, claiming: large),
             .init(layout.rawRange(of: chunks), of: data, from: entrance?.1.archive ?? 0),
             checking: isChecked ? chunks.map { layout.index[$0] } : nil)
     }
