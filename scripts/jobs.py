@@ -223,6 +223,7 @@ LONG = [
     ),
     *(Job(f"kubernetes-{name}", seconds, f"cluster/kubernetes/test {name}", ROOT) for name, seconds in KUBERNETES.items()),
     Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
+    Job("kubernetes-cgroup-v2-loop", 500, "cluster/kubernetes/test cgroup-v2-loop", ROOT, downloads=True),
     Job("kubernetes-losses", 500, "cluster/kubernetes/test losses", ROOT),
     Job("installer-storage", 350,
         f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk gets_hard_links clones "
