@@ -190,6 +190,8 @@ LONG = [
         ROOT, downloads=True),
     *(Job(f"mirror-streams-{version}", 450, f"{PYTEST}/test_mirror_streams.py -m long --containerd {version}", ROOT, waits=True)
       for version in ("1.7", "2.1")),
+    *(Job(f"mirror-sources-{version}", 150, f"{PYTEST}/test_mirror_sources.py -m long --containerd {version}", ROOT, waits=True)
+      for version in ("1.7", "2.1")),
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),

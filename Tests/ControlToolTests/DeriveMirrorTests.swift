@@ -52,6 +52,22 @@ import Testing
         #expect(NodeRoot.linkTarget(root.path + "/out/containerd/r.example/hosts.toml") == "/one/r.example/hosts.toml")
     }
 
+    @Test("hosts with a secret get a key, which lasts until they change") func hostsKey() async throws {
+        func keys(password: String) async throws -> [String?] {
+            try root.write("one/a.example/hosts.toml", "[host.'https://cache.example']\nheader = {a = '\(password)'}\n")
+            try await derive()
+            return try ["containerd", "node/agent"].map { try hosts($0 + "/a.example").mirrors.first?.key }
+        }
+        let first: [String?] = try await keys(password: "one")
+        #expect(first[0] != nil && first[0] == first[1])
+        #expect(try hosts("containerd/_default").mirrors == [mirror])
+        #expect(try await keys(password: "two")[0] != first[0])
+        #expect(try await keys(password: "one") == first)
+        // The seed of an earlier process.
+        try root.write("out/node/agent/_default/seed", String(repeating: "s", count: HostsKeys.seedBytes))
+        #expect(try await keys(password: "one")[0] != first[0])
+    }
+
     @Test("a bypass does not follow a link to the node's own directory") func linkedDirectory() throws {
         try root.write("one/r.example/hosts.toml", "[host.\"https://a\"]\n")
         try link("out", to: "one")

@@ -3,6 +3,7 @@ import Glibc
 import LinuxSystem
 import MirrorPort
 import RegistryClient
+import Settings
 import TestSupport
 import Testing
 
@@ -40,7 +41,10 @@ import Testing
         // A predecessor with another port was killed.
         #expect(try hosts.update(RegistryHosts.Host(address: "http://127.0.0.1:1"), for: ["_default"]).isEmpty)
         #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
-        #expect(try RegistryHosts(toml: bytes("a.example")) == expected)
+        var found = try RegistryHosts(toml: bytes("a.example"))
+        #expect((found.mirrors[0].key != nil) == expected.server.hasSecrets)
+        found.mirrors[0].headers = [:]
+        #expect(found == expected)
         #expect(try RegistryHosts(toml: bytes("_default")).mirrors == [mirror])
         let stamps = hosts.stamps()
         #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
@@ -50,6 +54,24 @@ import Testing
         #expect(try bytes("a.example") == Array(text.utf8))
         #expect(try file("a.example").status().st_mode & 0o777 == 0o600)
         #expect(try Directory.names(root.path) == ["a.example"])
+    }
+
+    @Test func onlyThoseWhoHaveTheSecretsCanReadTheHostsKey() throws {
+        func key(_ name: String) throws -> String? { try RegistryHosts(toml: bytes(name)).mirrors.first?.key }
+        for name in ["a.example", "b.example"] { try put("client = 'client.pem'\n", in: name) }
+        chmod(root.path + "/b.example/hosts.toml", 0o644)
+        try put("", in: "c.example", as: "client.cert")
+        #expect(try hosts.update(mirror, for: ["_default"]).isEmpty)
+        #expect(try key("b.example") == nil && key("_default") == nil)
+        #expect(try Set([key("a.example"), key("c.example"), nil]).count == 3)
+        #expect(try file("c.example").status().st_mode & 0o777 == 0o600)
+
+        let derived = try DerivedHosts(
+            root: NodeRoot("/"), sources: [root.path], mirror: .init(host: "127.0.0.1", port: 471))
+        guard case .file(let copy)? = derived.forAgent["a.example"]?["hosts.toml"] else {
+            throw SystemError(ENOENT, "derive")
+        }
+        #expect(try RegistryHosts(toml: copy).mirrors.first?.key == key("a.example"))
     }
 
     @Test func certificatesAndDefaultsAreNotHidden() throws {

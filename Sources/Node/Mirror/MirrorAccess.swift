@@ -8,10 +8,12 @@ struct MirrorAccess: Sendable, CustomStringConvertible {
     /// Identifies registry and credentials. It has no meaning outside this process.
     let id: Digest
     let client: RegistryClient
-    /// Whether no credentials are sent to the registry.
+    /// Whether neither the caller's credentials nor chunkd's are sent to the registry.
     let isAnonymous: Bool
     /// Whether this node's own credentials are used, if it has any.
     let isNode: Bool
+    /// Whether the caller has sent the hosts key, so that the headers and client certificates of `hostsDir` are used.
+    let hasHostsKey: Bool
     /// The credentials that the caller sent.
     var credential: RegistryCredential?
     /// How to ask the caller whether it has credentials. Nil if it has answered that.
@@ -45,8 +47,11 @@ final class MirrorAccesses: Sendable {
         self.nodeCredentials = nodeCredentials
     }
 
-    /// The access to a registry for a client that sends these credentials.
-    func access(_ registry: String, showing credential: RegistryCredential?, mayBeNode: Bool = true) -> MirrorAccess {
+    /// The access to a registry for a client that sends these credentials, and this hosts key.
+    func access(
+        _ registry: String, showing credential: RegistryCredential?, key: String? = nil, mayBeNode: Bool = true
+    ) -> MirrorAccess {
+        let hasHostsKey: Bool = key.map { base.isHostsKey($0, of: registry) } ?? false
         let secret: String
         var isNode = false
         switch credential {
@@ -57,7 +62,7 @@ final class MirrorAccesses: Sendable {
             isNode = nodeCredentials && mayBeNode
             secret = isNode ? "n" : "a"
         }
-        let id = SHA256.hash(salt + Array("\(registry)\0\(secret)".utf8))
+        let id = SHA256.hash(salt + Array("\(registry)\0\(hasHostsKey)\0\(secret)".utf8))
         let now = ContinuousClock.now
         return kept.withLock { kept in
             kept = kept.filter { now < $0.value.lastUsed + Self.lifetime }
@@ -68,12 +73,13 @@ final class MirrorAccesses: Sendable {
             if kept.count >= Self.maxKept, let oldest = kept.min(by: { $0.value.lastUsed < $1.value.lastUsed })?.key {
                 kept[oldest] = nil
             }
-            let client =
-                isNode
-                ? base : RegistryClient(base, showing: .given(credential, registry: registry), budget: base.budget)
+            let shown: RegistryConfiguration.Credentials = isNode ? .configured : .given(credential, registry: registry)
+            let client: RegistryClient =
+                isNode && !hasHostsKey
+                ? base : RegistryClient(base, showing: shown, hasHostsKey: hasHostsKey, budget: base.budget)
             let access = MirrorAccess(
                 id: id, client: client, isAnonymous: credential == nil && !isNode, isNode: isNode,
-                credential: credential)
+                hasHostsKey: hasHostsKey, credential: credential)
             kept[id] = Kept(access: access, lastUsed: now)
             return access
         }

@@ -99,17 +99,28 @@ extension MirrorService {
 
     /// What the registry says to a request that one of its hosts has just answered.
     func consent(to image: Reference, _ access: MirrorAccess) async -> Consent {
-        guard access.client.hasMirrors(image.registry) else { return .given }
-        let consent: Consent = await access.client.consent(to: image)
-        if consent == .unknown, access.isAnonymous, await dependencies.outages?.manifests.isKnown(image) == true {
+        // The node's headers may have been the reason for the answer.
+        guard access.client.hasMirrors(image.registry) || access.hasHostsKey && access.isAnonymous else {
+            return .given
+        }
+        let asker: MirrorAccess = await consentAccess(for: access, at: image.registry)
+        let consent: Consent = await asker.client.consent(to: image)
+        if consent == .unknown, asker.isAnonymous, await dependencies.outages?.manifests.isKnown(image) == true {
             return .given
         }
         guard consent == .refused else { return consent }
         imageTable.withLock { imageTable in
             imageTable.revoke(access, image)
-            if access.credential == nil { imageTable.restrict(image, now: now) }
+            if asker.credential == nil { imageTable.restrict(image, now: now) }
         }
         return consent
+    }
+
+    /// The access with which the registry is asked for its consent. It has credentials only where they are needed.
+    private func consentAccess(for access: MirrorAccess, at registry: String) async -> MirrorAccess {
+        if access.isNode { return access }
+        if access.credential != nil, await access.client.needsRegistryToCheckCredentials(registry) { return access }
+        return dependencies.accesses.access(registry, showing: nil, mayBeNode: false)
     }
 
     /// Nil if the caller has sent credentials, or has none.

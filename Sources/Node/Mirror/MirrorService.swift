@@ -94,14 +94,15 @@ final class MirrorService: HTTPResponder {
 
     /// The client's access to the registry. Nil when its credentials have no known form.
     func access(_ reference: Reference, _ call: ServerRequest, mayBeNode: Bool = true) -> MirrorAccess? {
+        let key: String? = call.field(RegistryHosts.Host.keyHeader.lowercased())
         guard let value = MirrorToken.authorization(of: call) else {
             var access: MirrorAccess = dependencies.accesses.access(
-                reference.registry, showing: nil, mayBeNode: mayBeNode)
+                reference.registry, showing: nil, key: key, mayBeNode: mayBeNode)
             access.challenge = MirrorToken.challenge(for: call)
             return access
         }
         return RegistryCredential(basicAuthorization: value).map {
-            dependencies.accesses.access(reference.registry, showing: $0)
+            dependencies.accesses.access(reference.registry, showing: $0, key: key)
         }
     }
 
@@ -229,6 +230,9 @@ final class MirrorService: HTTPResponder {
                 let body = try await body(
                     range, BlobRequest(blob: blob, image: image, reference: reference, access: access))
                 answer.body = .stream(body, length: UInt64(range.count))
+                if ParallelRanges.areAvoidable(range: call.field("range"), userAgent: call.field("user-agent")) {
+                    answer.headers.append(("Transfer-Encoding", "chunked"))
+                }
             } catch {
                 guard let config = await config(digest, of: image), config.count == size else {
                     return refuse(.blob, error.reason, status: error.status)
@@ -318,7 +322,7 @@ final class MirrorService: HTTPResponder {
         case .unauthorized:
             imageTable.withLock { $0.revoke(access, reference) }
             guard access.credential == nil else { return refuse(kind, .denied) }
-            imageTable.withLock { $0.restrict(reference, now: now) }
+            if !error.isLeftToContainerd { imageTable.withLock { $0.restrict(reference, now: now) } }
             return challenge(kind, reference)
         // Registries allow accounts more requests than anonymous clients.
         case .rateLimited where access.credential == nil: return challenge(kind, reference)

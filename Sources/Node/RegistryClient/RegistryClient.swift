@@ -61,11 +61,14 @@ package struct RegistryClient: Sendable {
 
     /// Makes a client with other credentials that uses the transfer thread and the connections of `other`. The two
     /// clients share no other state: neither ever uses a token, scheme or redirect of the other.
+    /// - Parameter hasHostsKey: it also uses the headers and client certificates of `hostsDir`.
     package init(
-        _ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials, budget: SpaceBudget? = nil
+        _ other: RegistryClient, showing credentials: RegistryConfiguration.Credentials, hasHostsKey: Bool = false,
+        budget: SpaceBudget? = nil
     ) {
         var configuration = other.configuration
         configuration.credentials = credentials
+        configuration.hasHostsKey = hasHostsKey
         setup = Monitor(Setup(configuration))
         observer = other.observer
         transfers = other.transfers

@@ -33,9 +33,11 @@ package struct RegistryConfiguration: Sendable {
     package var providers: CredentialProviders?
     package var visibility: ImageVisibility?
     package var hub: HubConfiguration = HubConfiguration()
-    /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls, of
-    /// plugins or of `routes`.
+    /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls or of
+    /// plugins.
     package var servesOthers: Bool = false
+    /// Whether that process has sent the hosts key, and so has the headers and client certificates of `routes` itself.
+    var hasHostsKey: Bool = false
 
     /// Whether requests may carry everything with which containerd and the kubelet authenticate.
     var actsForNode: Bool { !servesOthers && credentials == .configured }

@@ -44,6 +44,8 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     package var mayPass = false
     /// Whether `SilenceWatch` has ended the request, because its repository sent nothing.
     package var isSilence = false
+    /// Whether it is another host's, and the registry was not asked because containerd may succeed at that host.
+    package var isLeftToContainerd = false
     /// The time after which the registry wishes to be asked again.
     package var retryAfter: Duration?
     /// What the operator should do, if that follows from the configuration rather than from `code`.

@@ -103,7 +103,7 @@ final class ResponderHandler: ChannelInboundHandler {
         guard request == number, let context else { return }
         var headers = HTTPHeaders((answer.headers + policy.headers).map { ($0.name, $0.value) })
         // The answer to HEAD has the length that the body would have.
-        if !headers.contains(name: "Content-Length") {
+        if !headers.contains(name: "Content-Length"), !headers.contains(name: "Transfer-Encoding") {
             headers.add(name: "Content-Length", value: String(answer.body.length))
         }
         if isLast { headers.add(name: "Connection", value: "close") }

@@ -35,7 +35,7 @@ package protocol StreamedBody: Sendable {
     func next() async -> ByteBuffer?
 }
 
-/// A response. The server adds `Content-Length` unless it is among the headers.
+/// A response. The server adds `Content-Length` unless that or `Transfer-Encoding` is among the headers.
 package struct ServerResponse: Sendable {
     package enum Body: Sendable {
         case bytes([UInt8])

@@ -2,12 +2,15 @@ import ChunkCore
 import Mirror
 import OCISpec
 
-/// Lines: method, target, `Range`. What any process of the node may send to the mirror endpoint.
+/// Lines: method, target, `Range`, containerd's version. What any process of the node may send to the mirror endpoint.
 @Sendable func fuzzMirrorRequest(_ bytes: [UInt8]) {
     let lines = String(decoding: bytes, as: UTF8.self).split(separator: "\n", omittingEmptySubsequences: false)
     guard lines.count >= 3 else { return }
     if let wanted = RequestedRange(lines[2]), let range = wanted.range(of: 1000) {
         require(!range.isEmpty && range.upperBound <= 1000, "bytes \(range) of 1000")
+    }
+    if lines.count > 3, ParallelRanges.areAvoidable(range: String(lines[2]), userAgent: "containerd/" + lines[3]) {
+        require(RequestedRange(lines[2])?.last == nil, "a closed range without its length")
     }
     let registries: Set<String> = ["docker.io", "localhost:5000"]
     switch PrefixedRequest(method: String(lines[0]), target: String(lines[1]), registries: registries)?.subject {

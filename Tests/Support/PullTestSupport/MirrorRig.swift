@@ -104,7 +104,8 @@ final class MirrorRig: Sendable {
         credential: RegistryCredential? = nil, sharing: SharingPolicy = SharingPolicy(),
         peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil,
         on node: PullRig? = nil, containerdBlobs: String? = nil,
-        limit: @escaping @Sendable (Int) async throws -> Void = { _ in }
+        limit: @escaping @Sendable (Int) async throws -> Void = { _ in },
+        configure: (inout RegistryConfiguration) -> Void = { _ in }
     ) async throws {
         (clusterMetrics, mirrorMetrics) = (ClusterMetrics(metrics.registry), MirrorMetrics(metrics.registry))
         self.directory = directory
@@ -113,6 +114,7 @@ final class MirrorRig: Sendable {
         var configuration = RegistryConfiguration(
             hosts: [host: HostConfiguration(usesPlainHTTP: true, credential: credential)])
         configuration.retry = RetryPolicy(maxAttempts: 1, circuitThreshold: 1000)
+        configure(&configuration)
         if let peers {
             var settings = AgentSettings.defaults.cluster
             settings.certFile = peers.files.certificate
@@ -166,9 +168,10 @@ final class MirrorRig: Sendable {
     static let bad = "Basic dTpx"
 
     func ask(
-        _ target: String, _ method: TransferRequest.Method = .get, authorization: String? = nil, range: String? = nil
+        _ target: String, _ method: TransferRequest.Method = .get, authorization: String? = nil, range: String? = nil,
+        headers: [(name: String, value: String)] = []
     ) async throws -> TransferResult {
-        var headers: [(name: String, value: String)] = []
+        var headers: [(name: String, value: String)] = headers
         if let authorization { headers.append(("Authorization", authorization)) }
         if let range { headers.append(("Range", range)) }
         return try await client.perform(

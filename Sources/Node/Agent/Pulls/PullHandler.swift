@@ -190,6 +190,7 @@ final class PullHandler: Sendable {
         if isLeftIfOCI, note != nil || isCounted, await isOCI(request, reference) {
             throw LeftToContainerd(plan)
         }
+        if request.chain == nil, note?.manifest == nil { try await checkMirrors(for: request, reference, known) }
         if let bytes = note?.manifest {
             try await images.dependencies.disk.run { [content = images.dependencies.content] () throws(SystemError) in
                 try content.write(.manifest, digest, bytes)
@@ -208,6 +209,20 @@ final class PullHandler: Sendable {
             }
             return try await images.containers.manifest(document, by: reference)
         }
+    }
+
+    /// Throws `LeftToContainerd` if the agent would skip a pull-through cache that containerd may be able to use.
+    private func checkMirrors(
+        for request: ContainerPullRequest, _ reference: Reference, _ known: PullPlan.Facts
+    ) async throws {
+        let image: Reference = reference.byDigest(request.manifestDigest)
+        let host: String? = try? await withTimeout(Self.manifestTimeout) { [registry] in
+            await registry.mirrorThatRejects(image)
+        }
+        guard let host, await isOCI(request, reference) else { return }
+        var facts: PullPlan.Facts = known
+        facts.obstacle = "the registry's mirror \(host) rejects chunkd, or has an unknown certificate"
+        throw LeftToContainerd(PullPlan(facts))
     }
 
     // MARK: - Errors

@@ -52,7 +52,7 @@ extension RegistryClient {
 
     /// Whether another host than the registry may answer for it.
     package func hasMirrors(_ registry: String) -> Bool {
-        let endpoints: [Endpoint] = (try? configuration.pullEndpoints(of: registry)) ?? []
+        guard let endpoints = try? configuration.pullEndpoints(of: registry) else { return configuration.servesOthers }
         return endpoints.count > endpoints.withoutMirrors.count
     }
 
@@ -60,6 +60,13 @@ extension RegistryClient {
     package func hasMirrorAskedForCredentials(_ registry: String) async -> Bool {
         let endpoints: [Endpoint] = (try? await pullEndpoints(of: registry)) ?? []
         return endpoints.contains { $0.isMirror && authenticator.isChallenged(by: $0) }
+    }
+
+    /// Whether only the registry can check a pull's credentials before the agent keeps them. Otherwise it must not get
+    /// them after a mirror has answered: containerd would not send them, and they may be meant for that mirror.
+    package func needsRegistryToCheckCredentials(_ registry: String) async -> Bool {
+        guard (pullCredentials?.storage ?? .off) != .off else { return false }
+        return await !hasMirrorAskedForCredentials(registry)
     }
 
     /// Sends the registry a HEAD request for a manifest, and reads a byte of `file`. A container waits for the answer,

@@ -37,7 +37,7 @@ extension RegistryClient {
     }
 
     /// The descriptor from a HEAD request; nil when the answer is incomplete or the registry does not allow HEAD.
-    private func head(
+    func head(
         _ reference: Reference, _ endpoint: Endpoint, attempts: Int
     ) async throws(RegistryError) -> Descriptor? {
         let head: ResponseHead

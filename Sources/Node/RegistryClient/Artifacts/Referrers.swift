@@ -42,9 +42,12 @@ extension RegistryClient {
     ) async throws(RegistryError) -> ReferrersListing {
         if reference.isHub { return ReferrersListing(artifacts: [], isTagged: false) }
         var ofMirror: ReferrersListing?
+        // The credentials of pulls may be meant for a cache that has asked for some. containerd would send them no further.
+        var isPastLockedCache: Bool = false
         do throws(RegistryError) {
             return try await overEndpoints(reference.registry) { (endpoint, most) throws(RegistryError) in
-                var found: ReferrersListing = try await listing(
+                let client: RegistryClient = isPastLockedCache ? withoutLentCredentials : self
+                var found: ReferrersListing = try await client.listing(
                     subject, artifactTypes, reference, endpoint, min(most, wanted ?? most), priority)
                 found.artifacts.removeAll {
                     !artifactTypes.contains($0.artifactType ?? "") || !MediaTypes.isManifest($0.mediaType)
@@ -52,15 +55,21 @@ extension RegistryClient {
                 // A mirror that lists none may only be out of date, so the next endpoint is asked.
                 if endpoint.isMirror, found.artifacts.isEmpty {
                     ofMirror = found
+                    if isLockedCache(endpoint) { isPastLockedCache = true }
                     throw RegistryError(.notFound, "\(endpoint.origin) lists nothing for \(subject.short)")
                 }
                 return found
             }
         } catch {
             // In an air-gapped network, the mirror's answer is the only one.
-            guard let ofMirror, [.notFound, .unreachable, .circuitOpen].contains(error.code) else { throw error }
+            let isUnanswered: Bool = [.notFound, .unreachable, .circuitOpen].contains(error.code)
+            guard let ofMirror, isUnanswered || isPastLockedCache && error.code == .unauthorized else { throw error }
             return ofMirror
         }
+    }
+
+    private func isLockedCache(_ mirror: Endpoint) -> Bool {
+        configuration.actsForNode && requester == nil && mirror.route != nil && authenticator.isChallenged(by: mirror)
     }
 
     /// What one endpoint lists. It may include other types.
@@ -164,6 +173,8 @@ extension RegistryClient {
         _ tag: Reference, _ endpoint: Endpoint, attempts: Int
     ) async throws(RegistryError) -> FetchedManifest? {
         do throws(RegistryError) {
+            // Docker Hub limits GET requests, and a cache is there to spare it those.
+            if !endpoint.isMirror, hasMirrors(tag.registry) { _ = try await head(tag, endpoint, attempts: attempts) }
             return try await fetchManifest(tag, endpoint, attempts: attempts)
         } catch {
             if error.code == .notFound { return nil }

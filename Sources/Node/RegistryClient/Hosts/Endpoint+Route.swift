@@ -10,6 +10,8 @@ extension Endpoint {
         let apiPath: String
         let security: TransferSecurity
         let headers: [String: [String]]
+        /// Whether the host has headers or client certificates that this client must not use.
+        let lacksSecrets: Bool
         /// Whether the host is trusted to resolve tags.
         let resolves: Bool
         /// Whether no address was written for it, so that the scheme of a local registry has to be detected.
@@ -22,6 +24,9 @@ extension RegistryConfiguration {
     /// there is no `hostsDir`.
     func routedEndpoints(of registry: String, for capability: String) throws(RegistryError) -> [Endpoint]? {
         guard let routes else { return nil }
+        if servesOthers, let problem = routes.unknownHosts(of: registry) {
+            throw RegistryError(.configuration, "containerd's hosts for \(registry) are unknown: \(problem)")
+        }
         var endpoints: [Endpoint] = []
         for host in routes.hosts(of: registry) where host.settings.can(capability) {
             if let mirrorPort, host.settings.isLoopback(port: mirrorPort) { continue }
@@ -47,7 +52,8 @@ extension RegistryConfiguration {
         // containerd does not verify the certificate of a local registry for which no address is written.
         let isLocal: Bool = settings.address.isEmpty && mayBePlain(registry)
         // Client certificates and headers are the node's credentials. libcurl takes only one certificate.
-        let client: RegistryHosts.Client? = actsForNode ? settings.clients.first : nil
+        let usesSecrets: Bool = actsForNode || hasHostsKey
+        let client: RegistryHosts.Client? = usesSecrets ? settings.clients.first : nil
         var security: TransferSecurity = TransferSecurity(
             isVerified: !(isLocal || settings.skipsVerification == true),
             clientCertificateFile: client?.certificateFile,
@@ -55,8 +61,8 @@ extension RegistryConfiguration {
         security.authorities = host.authorities
         let route: Endpoint.Route = Endpoint.Route(
             registry: registry, apiPath: settings.apiPath, security: security,
-            headers: actsForNode ? settings.headers : [:], resolves: settings.can("resolve"),
-            isImplicit: settings.address.isEmpty)
+            headers: usesSecrets ? settings.headers : [:], lacksSecrets: settings.hasSecrets && !usesSecrets,
+            resolves: settings.can("resolve"), isImplicit: settings.address.isEmpty)
         return Endpoint(key: key, origin: origin, prefix: "", isMirror: !isRegistry, route: route)
     }
 

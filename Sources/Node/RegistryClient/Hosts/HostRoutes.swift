@@ -19,6 +19,8 @@ package final class HostRoutes: Sendable {
         var hosts: [Host]
         var stamps: [String: FileStamp?]
         var problems: [String] = []
+        /// Why `hosts` are only the defaults, although there may be a `hosts.toml`.
+        var unknown: String?
     }
 
     private struct State {
@@ -42,6 +44,9 @@ package final class HostRoutes: Sendable {
     /// The files for a registry that could not be used, with the reasons.
     func problems(of registry: String) -> [String] { loaded(for: registry).problems }
 
+    /// Why the registry may have other hosts than these; nil if they are known.
+    func unknownHosts(of registry: String) -> String? { loaded(for: registry).unknown }
+
     /// The files that were needed and could not be used, with the reasons.
     var problems: [String] {
         if let closed: String = LocalFile.problem(directory: path) { return [closed] }
@@ -56,11 +61,12 @@ package final class HostRoutes: Sendable {
         var names: [String] = RegistryHosts.directoryNames(for: registry)
         if DockerHub.normalized(registry) != registry { names.insert(DockerHub.name, at: 1) }
         let directory: String? = names.map { path + "/" + $0 }.first { FileStamp(path: $0) != nil }
+        let closed: String? = directory == nil ? LocalFile.problem(directory: path) : nil
         let loaded: Loaded =
             directory.map(current(in:))
             ?? Loaded(
                 hosts: [Host(settings: RegistryHosts.Host(), authorities: nil)], stamps: [:],
-                problems: [LocalFile.problem(directory: path)].distinctProblems)
+                problems: [closed].distinctProblems, unknown: closed)
         state.withLock { state in
             if state.registries.count >= Self.maxCached { state.registries = [:] }
             state.registries[registry] = (loaded, now)
@@ -99,9 +105,10 @@ package final class HostRoutes: Sendable {
             loaded.problems.append(error.message.contains(file) ? error.message : "\(file): \(error.message)")
             // The file may be half-written. Without an earlier version the certificate files apply, as in containerd.
             if let previous {
-                loaded.hosts = previous.hosts
+                (loaded.hosts, loaded.unknown) = (previous.hosts, previous.unknown)
                 return loaded
             }
+            loaded.unknown = loaded.problems.last
         }
         hosts = hosts.withAbsolutePaths(in: directory)
         for host in hosts.mirrors + [hosts.server] {

@@ -337,8 +337,9 @@ extension RegistryClient {
             result = try await transfers.perform(request, control: call.control, sink: filtered)
         } catch {
             note(call, origin, error.reason, error.bytesDelivered, ContinuousClock.now - started)
-            // Errors of the sink or of this client say nothing about the host.
-            if error.isTransient {
+            // Errors of the sink or of this client say nothing about the host. Where containerd's order is kept, an open
+            // circuit ends the request, so the failures after which the next host is asked do not count.
+            if error.isTransient, error.code != .connect || !configuration.keepsOrder(at: call.endpoint) {
                 // The host accepted the connection. Behind a proxy one repository may hang while all others work.
                 let isStalled: Bool = [.firstByteTimeout, .progressTimeout].contains(error.code)
                 let isOfRepository = isStalled && !call.endpoint.isMirror
@@ -436,7 +437,7 @@ extension RegistryClient {
         // A mirror that is down says nothing about the registry behind it.
         if status == 429 || status == 503 && !call.endpoint.isMirror { Self.throttled?.increment() }
         var error = statusError(call, CallResult(result: result, url: url, exchanges: 1))
-        if !isGood { fail(call, origin, call.repository, error.message) }
+        if !isGood, !configuration.keepsOrder(at: call.endpoint) { fail(call, origin, call.repository, error.message) }
         error.retryAfter = result.head.first("Retry-After").flatMap {
             RetryAfter.delay($0, now: Int64(WallClock.seconds), limit: configuration.retry.maxRetryAfter)
         }

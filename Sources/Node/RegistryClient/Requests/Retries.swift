@@ -43,14 +43,17 @@ extension RegistryClient {
 
     /// Asks the endpoints of a registry in order until one answers. All but the last get one attempt. The error of the
     /// last is thrown. `bypassingCaches` leaves the mirrors out. With `hostsDir` it asks them last, since the
-    /// registry itself may be unreachable. `resolving` leaves out the hosts that are not trusted with tags.
+    /// registry itself may be unreachable. `resolving` leaves out the hosts that are not trusted with tags. The mirror's
+    /// clients keep containerd's order, and may end earlier: see HostOrder.swift.
     func overEndpoints<T: Sendable>(
         _ registry: String, bypassingCaches: Bool = false, resolving: Bool = false,
         _ body: (Endpoint, _ attempts: Int) async throws(RegistryError) -> T
     ) async throws(RegistryError) -> T {
         var endpoints: [Endpoint] = try await pullEndpoints(of: registry)
         if Self.skipsMirrors { endpoints = endpoints.withoutMirrors }
-        if bypassingCaches { endpoints = endpoints.reversed().filter { !$0.isMirror || $0.route != nil } }
+        if bypassingCaches, !endpoints.contains(where: configuration.keepsOrder) {
+            endpoints = endpoints.reversed().filter { !$0.isMirror || $0.route != nil }
+        }
         if resolving { endpoints.removeAll { $0.route?.resolves == false } }
         guard let last = endpoints.last else {
             throw RegistryError(.configuration, "hostsDir has no host for this request to \(registry)")
@@ -61,6 +64,11 @@ extension RegistryClient {
                 return try await body(endpoint, 1)
             } catch {
                 if error.code == .cancelled || error.code == .localFile { throw error }
+                guard configuration.mayGoOn(after: error, at: endpoint, resolving: resolving) else {
+                    var left: RegistryError = error
+                    left.isLeftToContainerd = true
+                    throw left
+                }
                 if error.code == .unauthorized, endpoint.route != nil { refusal = error }
             }
         }

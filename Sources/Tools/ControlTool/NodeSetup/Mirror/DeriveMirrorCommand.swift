@@ -51,7 +51,8 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
                 hint: "choose a new or empty directory")
         }
         let settings: AgentSettings = try common.settings()
-        let derived: DerivedHosts = try DerivedHosts(root: node, sources: sources, mirror: settings.mirror.listen)
+        let derived: DerivedHosts = try DerivedHosts(
+            root: node, sources: sources, mirror: settings.mirror.listen, keys: Self.keys(in: agent))
         for warning in derived.warnings { Console.note("chunkctl: warning: \(warning)") }
         // The agent's copy comes first, so that the mirror knows a host before containerd asks for its images.
         try agent.update(to: derived.forAgent)
@@ -63,6 +64,15 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
                     file: "\(forContainerd)/\(name)/\(RegistryHosts.fileName)")
             })
         try Console.show(reply, as: common.output) { reply.table }
+    }
+
+    /// The keys of an earlier run, or else new ones.
+    private static func keys(in agent: GeneratedDirectory) -> HostsKeys {
+        let path: String = "\(agent.path)/\(RegistryHosts.defaultDirectory)/\(DerivedHosts.seedFile)"
+        guard let seed = try? NodeRoot("/").contents(path, limit: HostsKeys.seedBytes),
+            seed.count == HostsKeys.seedBytes
+        else { return .ofThisProcess }
+        return HostsKeys(seed: seed)
     }
 
     /// Refuses a generated directory that contains another directory or lies in it, since its content is replaced.

@@ -9,6 +9,9 @@ struct DerivedHosts {
     /// Limit of registry directories, and of the entries of each.
     static let maxEntries: Int = 1024
 
+    /// The file in the agent's `_default` that keeps the hosts keys the same from one run to the next.
+    static let seedFile: String = "seed"
+
     /// The node's hosts, with the mirror in front of them.
     private(set) var forContainerd: GeneratedDirectory.Content = [:]
     /// The node's hosts, with copies of their certificates and keys.
@@ -19,9 +22,13 @@ struct DerivedHosts {
 
     private let root: NodeRoot
     private let mirror: AgentSettings.ListenAddress
+    private let keys: HostsKeys?
+    private var hasKey: Bool = false
 
     /// `sources` are directories of the node, in the order of containerd's `config_path`.
-    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress) throws {
+    /// - Parameter keys: nil if containerd reads the sources themselves. The agent then gets the keys that they have.
+    init(root: NodeRoot, sources: [String], mirror: AgentSettings.ListenAddress, keys: HostsKeys? = nil) throws {
+        self.keys = keys
         self.root = root
         self.mirror = mirror
         var registries: Set<String> = []
@@ -37,6 +44,7 @@ struct DerivedHosts {
             }
         }
         if forContainerd[RegistryHosts.defaultDirectory] == nil { add(RegistryHosts.defaultDirectory, RegistryHosts()) }
+        if let keys, hasKey { forAgent[RegistryHosts.defaultDirectory]?[Self.seedFile] = .file(keys.seed) }
     }
 
     private func names(_ directory: String) throws -> [String]? {
@@ -75,12 +83,17 @@ struct DerivedHosts {
 
     private mutating func add(_ name: String, _ hosts: RegistryHosts) {
         var hosts: RegistryHosts = hosts
-        hosts.mirrors.removeAll { [port = mirror.port] in $0.isLoopback(port: port) }
-        forAgent[name] = selfContained(hosts)
+        let port: Int = mirror.port
+        let written: RegistryHosts.Host? = hosts.mirrors.first { $0.isLoopback(port: port) }
+        hosts.mirrors.removeAll { $0.isLoopback(port: port) }
         // A pull by tag of an image that containerd has makes no other request.
-        let capabilities: [String] = ["pull", "resolve"]
-        hosts.mirrors.insert(RegistryHosts.Host(address: "http://\(mirror)", capabilities: capabilities), at: 0)
+        let plain = RegistryHosts.Host(address: "http://\(mirror)", capabilities: ["pull", "resolve"])
+        let own: RegistryHosts.Host = keys?.mirror(plain, before: hosts, in: name) ?? written ?? plain
+        hosts.mirrors.insert(own, at: 0)
         forContainerd[name] = [RegistryHosts.fileName: Self.file(hosts)]
+        // The agent needs the mirror's table only for its key.
+        if own.key == nil { hosts.mirrors.removeFirst() } else { hasKey = true }
+        forAgent[name] = selfContained(hosts)
     }
 
     /// The hosts with copies of their files. A copy is named by its content, so that a renewed certificate and its key

@@ -159,6 +159,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
             Console.note(
                 "chunkctl: \(path) was not written by chunkctl and is left unchanged; before its other hosts, add:\n\(file.lines)"
             )
+            Console.note("chunkctl: the mirror asks those hosts only if chunkd's setting hostsDir names that directory")
         case .hidden(let path):
             host.state = .hidden
             Console.note(

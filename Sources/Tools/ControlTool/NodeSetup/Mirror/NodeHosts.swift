@@ -115,7 +115,8 @@ struct NodeHosts {
 
     private func create(_ name: String, with mirror: RegistryHosts.Host, before others: RegistryHosts) throws {
         var hosts: RegistryHosts = others
-        hosts.mirrors = [mirror] + others.mirrors.filter { $0.address != mirror.address }
+        hosts.mirrors.removeAll { $0.address == mirror.address }
+        hosts.mirrors.insert(HostsKeys.ofThisProcess.mirror(mirror, before: hosts, in: name), at: 0)
         let bytes: [UInt8] = HostsEntry.text(hosts, scope: .directory)
         guard bytes.count <= RegistryHosts.maxBytes else { throw RegistryError(.configuration, "too large to copy") }
         let mode: mode_t = (hosts.mirrors + [hosts.server]).allSatisfy(\.headers.isEmpty) ? 0o644 : 0o600
@@ -157,10 +158,21 @@ struct NodeHosts {
             throw RegistryError(.configuration, "chunkctl mirror install wrote it")
         }
         // containerd uses a directory's certificates by itself only while there is no hosts.toml.
-        var implied: RegistryHosts = try Self.certificates(in: directory)
-        implied.mirrors = [mirror]
-        let new: [UInt8] = own.isEmpty ? HostsEntry.text(implied, scope: scope) : try HostsEntry.adding(mirror, to: own)
-        if new != old { try replace(file, with: new) }
+        var hosts: RegistryHosts = own.isEmpty ? try Self.certificates(in: directory) : try RegistryHosts(toml: own)
+        let isCreated: Bool = own.isEmpty && scope != .lines
+        let isKeySafe: Bool = isCreated || Self.protectsSecrets(of: hosts, file)
+        let table = isKeySafe ? HostsKeys.ofThisProcess.mirror(mirror, before: hosts, in: directory) : mirror
+        hosts.mirrors = [table]
+        let new: [UInt8] = own.isEmpty ? HostsEntry.text(hosts, scope: scope) : try HostsEntry.adding(table, to: own)
+        let mode: mode_t? = isCreated && table.key != nil ? 0o600 : nil
+        if new != old { try replace(file, with: new, mode: mode) }
+    }
+
+    /// Whether all who can read a file have the secrets of its hosts. Headers are in it, but a certificate's key is not.
+    private static func protectsSecrets(of hosts: RegistryHosts, _ file: String) -> Bool {
+        if (hosts.mirrors + [hosts.server]).allSatisfy(\.clients.isEmpty) { return true }
+        var status = stat()
+        return lstat(file, &status) == 0 && status.st_uid == geteuid() && status.st_mode & 0o077 == 0
     }
 
     /// Atomically, and with the same owner and mode: headers may hold secrets.
