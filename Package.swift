@@ -436,7 +436,7 @@ let package = Package(
             "ControlToolTests",
             [
                 "ChunkCore", "Concurrency", "ControlAPI", "ControlTool", "ImageFormat", "Integrity", "LinuxSystem",
-                "MirrorPort", "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
+                "MirrorPort", "NodePlan", "RegistryClient", "Settings", "TestSupport", logging, nioPosix,
             ]),
         tests("DeflateTests", ["CZlib", "Deflate", "TestSupport"]),
         tests(

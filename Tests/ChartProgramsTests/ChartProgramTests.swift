@@ -82,12 +82,14 @@ import Testing
 
     @Test func aMirrorLearnsOfTheImagesFromBeforeItsPod() async throws {
         let images = #"[{"names":["r.example/a@sha256:1","r.example/a:1"]},{"names":null}]"#
-        cluster.set("\(Node.path)/a", #"{"metadata":{"name":"a"},"status":{"images":\#(images)}}"#)
+        let info = #"{"containerRuntimeVersion":"containerd://2.1.4"}"#
+        cluster.set("\(Node.path)/a", #"{"metadata":{"name":"a"},"status":{"images":\#(images),"nodeInfo":\#(info)}}"#)
         let pod = pod(["NODE": "a", "CONTAINERD_IMAGES": "/run/labels/images"])
         let reader = try LabelReader(pod, say: output.say)
         let task = Task { try await reader.follow() }
         defer { task.cancel() }
         #expect(await eventually { pod.text(of: "/run/labels/images") == "r.example/a sha256:1" })
+        #expect(pod.text(of: "/run/labels/runtime") == "containerd://2.1.4")
     }
 
     @Test func aNodeWithoutAZoneAsksRarely() {

@@ -2,6 +2,7 @@ import ControlAPI
 import Glibc
 import LinuxSystem
 import MirrorPort
+import NodePlan
 import RegistryClient
 import TestSupport
 import Testing
@@ -158,6 +159,35 @@ import Testing
         #expect(report.checks.allSatisfy { $0.status == .ok } && report.outcome == "done\n")
         report.isPortOpenToAll = true
         #expect(report.checks.contains { $0.status == .fail } && report.outcome.hasPrefix("incomplete\n"))
+    }
+
+    @Test func anOpenPortNeedsConsent() {
+        var report = RelayReport(port: 471, hostsDirectory: "/etc/hosts.d", agentResponds: true, wasUsed: true)
+        report.isPortOpenToAll = true
+        for remedy in ["ip_unprivileged_port_start=1024", "mirror.acceptOpenPort=true"] {
+            #expect(report.refusesPort && report.outcome.lines[1].contains(remedy))
+        }
+        report.acceptsOpenPort = true
+        #expect(!report.refusesPort && report.checks.allSatisfy { $0.status == .ok } && report.outcome == "done\n")
+    }
+
+    @Test func anOpenPortGetsOnlyTheListedRegistries() throws {
+        for name in ["_default", "a.example"] { try put("[host]\n", in: name) }
+        #expect(try hosts.update(mirror, for: ["_default"], andNoOthers: true).isEmpty)
+        #expect(try RegistryHosts(toml: bytes("_default")).mirrors == [mirror])
+        #expect(
+            try hosts.update(mirror, for: ["a.example", "b.example"], andNoOthers: true).keys.sorted() == ["_default"])
+        #expect(try RegistryHosts(toml: bytes("a.example")).mirrors == [mirror])
+        #expect(try bytes("_default") == Array("[host]\n".utf8))
+    }
+
+    @Test func aMissingStepFailsUntilAPullDisprovesIt() {
+        var report = RelayReport(port: 471, hostsDirectory: "/etc/hosts.d", agentResponds: true)
+        report.missingStep = MissingStep(problem: "problem", remedy: "remedy")
+        #expect(report.checks.filter { $0.status == .fail }.map(\.advice) == ["remedy"])
+        #expect(report.outcome == "incomplete\nproblem: remedy\n")
+        report.wasUsed = true
+        #expect(report.checks.allSatisfy { $0.status == .ok } && report.outcome == "done\n")
     }
 
     @Test func aSilentOrAbsentAgentEndsConnections() async throws {

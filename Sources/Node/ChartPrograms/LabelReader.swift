@@ -6,10 +6,12 @@ import LinuxSystem
 /// `node-labels`: copies the zone and the labels of NODE to files for the agent, which has no API token. LABEL names
 /// the zone's label. It asks the API server only while the zone is unknown, or the preheat list selects nodes.
 ///
-/// On a mirror-only node, it also lists the images from before this pod in the file CONTAINERD_IMAGES.
+/// On a mirror-only node, it also lists the images from before this pod in the file CONTAINERD_IMAGES, and
+/// tells the container `later-hosts` the version of the runtime.
 struct LabelReader: Sendable {
     private static let listFile: String = "/etc/chunkd/preheat/images.yaml"
     private static let labelsFile: String = "/run/labels/labels"
+    private static let runtimeFile: String = "/run/labels/runtime"
 
     private let pod: PodEnvironment
     private let node: String
@@ -70,7 +72,9 @@ struct LabelReader: Sendable {
         while remaining > 0 {
             var pause: Duration = .seconds(60)
             do {
-                try pod.write(try await client.fetch(Node.Images.self, nodeRequest).list, to: path)
+                let images = try await client.fetch(Node.Images.self, nodeRequest)
+                try pod.write(String(images.runtime.prefix(256)), to: Self.runtimeFile)
+                try pod.write(images.list, to: path)
                 remaining -= 1
             } catch {
                 say("cannot list the images of \(node); retrying: \(error)")

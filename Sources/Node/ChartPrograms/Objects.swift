@@ -38,9 +38,13 @@ struct Node: Decodable, Sendable {
     /// Apart from `Node`, since this list is most of its size.
     struct Images: Decodable, Sendable {
         struct Image: Decodable, Sendable { let names: [String]? }
-        struct Status: Decodable, Sendable { let images: [Image]? }
+        struct Info: Decodable, Sendable { let containerRuntimeVersion: String? }
+        struct Status: Decodable, Sendable { let images: [Image]?, nodeInfo: Info? }
 
         let status: Status?
+
+        /// Such as `containerd://2.1.4`; empty if unknown.
+        var runtime: String { status?.nodeInfo?.containerRuntimeVersion ?? "" }
 
         /// A line `REPOSITORY DIGEST` for each name that has a digest.
         var list: String {

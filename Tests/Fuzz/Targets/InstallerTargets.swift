@@ -46,6 +46,14 @@ let installerFuzzTargets: [FuzzTarget] = [
     }
     // TOMLKit passes strings as C strings.
     guard !bytes.contains(0), bytes.count < 256 else { return }
+    _ = MissingStep(text: text)
+    if let file = try? TOML(parsing: text) {
+        for release in ["1.7", "2.3"].compactMap(ContainerdRelease.init) {
+            let files = ContainerdFiles([(ContainerdFiles.mainPath, file)], release: release)
+            guard let step = files.hostsLookup.missingStep(toRead: "/a", at: files.registryPlace) else { continue }
+            require(MissingStep(text: step.text) == step, "a step of further lines")
+        }
+    }
     var tree = TOML.table([:])
     tree[ContainerdConfig(tree).registry + ["mirrors", text.lines[0], "endpoint"]] = .array(text.lines.map(TOML.string))
     for (name, file) in InlineHosts(ContainerdConfig(tree))?.files ?? [:] {

@@ -56,7 +56,20 @@ package struct ContainerdConfig: Equatable, Sendable {
     var inlineMirrors: [String: TOML] { tree[registry + ["mirrors"]]?.entries ?? [:] }
     var inlineTLS: [String: TOML] { (tree[registry + ["configs"]]?.entries ?? [:]).compactMapValues { $0[["tls"]] } }
 
-    /// The directories in which the CRI looks for `hosts.toml`, in order. From 2.2 on there is a default.
+    /// The defaults from containerd 2.1 on. Any other value selects local pulls: `CheckLocalImagePullConfigs`.
+    static let transferSettings: [String: String] = [
+        "use_local_image_pull": "false", "disable_snapshot_annotations": "true", "discard_unpacked_layers": "false",
+        "max_concurrent_downloads": "3", "image_pull_with_sync_fs": "false",
+    ]
+
+    /// Whether the CRI pulls through the transfer service.
+    var usesTransferService: Bool {
+        Self.transferSettings.allSatisfy { value(imagePlugin + [$0.key]) == $0.value }
+            && ["mirrors", "configs", "auths"].allSatisfy { tree[registry + [$0]]?.entries.isEmpty ?? true }
+    }
+
+    /// The directories of `config_path`, in order. From 2.2 on there is a default. `HostsLookup` says whether pulls
+    /// read them.
     package func hostsDirectories(release: ContainerdRelease?) -> [String] {
         if let hostsPath { return hostsPath.split(separator: ":").map(String.init) }
         let hasDefault = inlineMirrors.isEmpty && release?.number ?? 0 >= 202

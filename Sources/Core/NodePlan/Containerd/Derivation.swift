@@ -59,7 +59,8 @@ package struct Derivation: Equatable, Sendable {
         // containerd 1.7 cannot map owners on mounts, and would fail to start pods in user namespaces.
         if node.isModern { plugin[["capabilities"]] = .array([.string("remap-ids")]) }
         plugin[["exports", "root"]] = .string(settings.stateDirectory)
-        if usesTransferService(node) {
+        // Only the transfer service runs image verifiers, so it stays wherever the node uses it.
+        if node.usesTransferService {
             plugin[["exports", "enable_remote_snapshot_annotations"]] = .string("true")
             let path = ["plugins", "io.containerd.transfer.v1.local", "unpack_config"]
             let entry = ["platform": TOML.string("linux/" + architecture), "snapshotter": .string(snapshotter)]
@@ -72,17 +73,6 @@ package struct Derivation: Equatable, Sendable {
             changes[node.images + ["disable_snapshot_annotations"]] = .literal("false")
         }
         changes[["proxy_plugins", "chunkd"]] = plugin
-    }
-
-    /// Only the transfer service (containerd 2.1) runs image verifiers, so it stays wherever the node uses it. These are
-    /// the conditions of containerd's `CheckLocalImagePullConfigs`.
-    private static func usesTransferService(_ node: ContainerdConfig) -> Bool {
-        let needed = [
-            "use_local_image_pull": "false", "disable_snapshot_annotations": "true", "discard_unpacked_layers": "false",
-            "max_concurrent_downloads": "3", "image_pull_with_sync_fs": "false",
-        ]
-        return needed.allSatisfy { node.value(node.imagePlugin + [$0.key]) == $0.value }
-            && ["mirrors", "configs", "auths"].allSatisfy { node.tree[node.registry + [$0]]?.entries.isEmpty ?? true }
     }
 
     private static func makeDefault(

@@ -39,15 +39,7 @@ package struct ContainerdConfiguration {
     /// The plugin that has the `registry` table.
     var imagesPlugin: String { Self.images[has(Self.images[0]) ? 0 : 1][1] }
     var hasCRI: Bool { has(["plugins", imagesPlugin]) }
-    /// The directories in which the CRI looks for `hosts.toml` files, in order. From 2.2 on there is a default, unless
-    /// the deprecated `mirrors` are in use.
-    var hostsDirectories: [String] {
-        let registry: [String] = ["plugins", imagesPlugin, "registry"]
-        let paths: [String] = (value(registry, "config_path") ?? "").split(separator: ":").map(String.init)
-        let hasMirrors: Bool = tree[registry + ["mirrors"]]?.entries.isEmpty == false
-        guard paths.isEmpty, !hasMirrors, release?.number ?? 0 >= 202 else { return paths }
-        return ["/etc/containerd/certs.d", "/etc/docker/certs.d"]
-    }
+    var hostsLookup: HostsLookup { HostsLookup(ContainerdConfig(tree), release: release) }
 
     package var knowsChunkd: Bool { has(Self.plugin) }
     package var address: String? { value(Self.plugin, "address") }

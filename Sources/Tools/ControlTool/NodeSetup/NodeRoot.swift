@@ -1,5 +1,6 @@
 import Glibc
 import LinuxSystem
+import RegistryClient
 
 /// A node's file system, mounted at a directory of this process. Every call blocks on the disk.
 struct NodeRoot: Sendable {
@@ -30,6 +31,13 @@ struct NodeRoot: Sendable {
             pending += target.split(separator: "/").reversed()
         }
         return local(resolved)
+    }
+
+    /// For a root in which only some top-level directories are mounted. Outside them, a missing file may exist on the node.
+    func requireMounted(_ path: String) throws {
+        guard let top = try resolve(path).dropFirst(prefix.count).split(separator: "/").first,
+            Directory.exists("\(prefix)/\(top)")
+        else { throw RegistryError(.configuration, "\(path) leads to a directory that is not mounted") }
     }
 
     private func local(_ parts: [Substring]) -> String { prefix + "/" + parts.joined(separator: "/") }

@@ -3,6 +3,7 @@ import ControlAPI
 import Glibc
 import LinuxSystem
 import MirrorPort
+import NodePlan
 import RegistryClient
 import Settings
 
@@ -12,12 +13,11 @@ enum MirrorCheck {
     /// work without the mirror.
     static func run(_ containerd: ContainerdConfiguration, _ settings: AgentSettings) -> DoctorCheck? {
         guard settings.mirror.enabled, containerd.hasCRI else { return nil }
-        let directories: [String] = containerd.hostsDirectories
-        guard let first: String = directories.first else {
-            return check(
-                .warn, "containerd has no config_path, so it reads no hosts.toml and bypasses the mirror",
-                advice(containerd, directory: "/etc/containerd/certs.d"))
+        if let step: MissingStep = missingStep(containerd, toRead: "/etc/containerd/certs.d") {
+            return check(.warn, "\(step.problem), so it reads no hosts.toml and bypasses the mirror", step.remedy)
         }
+        let directories: [String] = containerd.hostsLookup.directories
+        guard let first: String = directories.first else { return nil }
         if MirrorBypass(directory: first).isOn {
             return check(
                 .warn, "containerd bypasses the mirror, because chunkd does not respond on \(settings.mirror.listen)",
@@ -52,17 +52,24 @@ enum MirrorCheck {
 
     /// Warns on standard error if this host's containerd does not read `directory`.
     static func warnIfUnread(_ directory: String) {
-        let root: NodeRoot = NodeRoot("/")
-        guard let containerd: ContainerdConfiguration = try? ContainerdCheck.configuration(), containerd.hasCRI,
-            !containerd.hostsDirectories.contains(where: { (try? root.resolve($0) == root.resolve(directory)) == true })
+        guard let containerd: ContainerdConfiguration = try? ContainerdCheck.configuration(),
+            let advice: String = advice(containerd, toRead: directory)
         else { return }
-        Console.note("chunkctl: containerd does not read \(directory): \(advice(containerd, directory: directory))")
+        Console.note("chunkctl: containerd does not read \(directory): \(advice)")
     }
 
-    private static func advice(_ containerd: ContainerdConfiguration, directory: String) -> String {
-        if let read: String = containerd.hostsDirectories.first { return "use --certs-dir \(read), its config_path" }
-        return "set config_path = \"\(directory)\" in [plugins.\"\(containerd.imagesPlugin)\".registry], "
-            + "move any registry.mirrors to hosts.toml files, and restart containerd"
+    /// Nil if containerd reads the directory, or has no CRI.
+    static func advice(_ containerd: ContainerdConfiguration, toRead directory: String) -> String? {
+        guard containerd.hasCRI else { return nil }
+        if let step = missingStep(containerd, toRead: directory) { return "\(step.problem); \(step.remedy)" }
+        let root: NodeRoot = NodeRoot("/")
+        let read: [String] = containerd.hostsLookup.directories
+        if read.contains(where: { (try? root.resolve($0) == root.resolve(directory)) == true }) { return nil }
+        return read.first.map { "use --certs-dir \($0), its config_path" }
+    }
+
+    private static func missingStep(_ containerd: ContainerdConfiguration, toRead directory: String) -> MissingStep? {
+        containerd.hostsLookup.missingStep(toRead: directory, at: "[plugins.\"\(containerd.imagesPlugin)\".registry]")
     }
 
     /// containerd uses only the first directory that exists for a registry.

@@ -60,21 +60,14 @@ struct HostsCopy {
             if (try? node.names(path)) != nil { return nil }
             return (try? node.contents(path, limit: RegistryHosts.maxCertificateBytes)) ?? []
         }
-        try requireMounted(path)
+        try node.requireMounted(path)
         return try node.contents(path, limit: RegistryHosts.maxBytes)
     }
 
     private func names(_ path: String) throws -> [String]? {
-        try requireMounted(path)
+        try node.requireMounted(path)
         let names: [String]? = try node.names(path)
         guard names?.count ?? 0 <= DerivedHosts.maxEntries else { throw SystemError(EFBIG, "list", path) }
         return names
-    }
-
-    /// Outside the mounts, a missing file may exist on the node.
-    private func requireMounted(_ path: String) throws {
-        guard let top = try node.resolve(path).dropFirst(root.count).split(separator: "/").first,
-            Directory.exists("\(root)/\(top)")
-        else { throw RegistryError(.configuration, "\(path) is a link to a directory that is not mounted") }
     }
 }

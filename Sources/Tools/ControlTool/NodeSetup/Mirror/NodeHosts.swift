@@ -38,8 +38,11 @@ struct NodeHosts {
     }
 
     /// Gives these registries the mirror, and takes it from all others. `_default` stands for every registry.
+    /// - Parameter andNoOthers: keeps it out of the node's own `_default`, unless every registry is to have it.
     /// - Returns: the error of each directory that is left without it, or could not be restored.
-    func update(_ mirror: RegistryHosts.Host, for registries: [String]) throws -> [String: any Error] {
+    func update(
+        _ mirror: RegistryHosts.Host, for registries: [String], andNoOthers: Bool = false
+    ) throws -> [String: any Error] {
         let lock = try File(path: path, flags: O_RDONLY | O_DIRECTORY)
         defer { withExtendedLifetime(lock) {} }
         try retrying("flock", path) { flock(lock.descriptor, LOCK_EX) }
@@ -52,7 +55,11 @@ struct NodeHosts {
             RegistryHosts.directoryNames(for: registry).first(where: own.contains)
         }
         var errors: [String: any Error] = [:]
-        let wanted: [String] = registries.contains(all) ? own : registries.compactMap(applying)
+        var wanted: [String] = registries.contains(all) ? own : registries.compactMap(applying)
+        if andNoOthers, !registries.contains(all), wanted.contains(all) {
+            wanted.removeAll { $0 == all }
+            errors[all] = RegistryError(.configuration, "it also applies to registries outside mirror.registries")
+        }
         for name in own {
             do { try set(wanted.contains(name) ? mirror : nil, in: "\(path)/\(name)") } catch { errors[name] = error }
         }

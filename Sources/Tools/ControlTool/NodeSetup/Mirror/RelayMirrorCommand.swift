@@ -3,6 +3,7 @@ import ControlAPI
 import Glibc
 import LinuxSystem
 import MirrorPort
+import NodePlan
 import RegistryClient
 import Settings
 
@@ -24,6 +25,8 @@ struct RelayMirrorCommand: AsyncParsableCommand {
     @Option(help: "ADDRESS:PORT for the liveness probe.") var liveness: String?
     @Option(help: "Directory to generate for chunkd's hostsDir.") var forAgent: String?
     @Option(help: "Numeric ID of the group that may read --for-agent.") var group: UInt32?
+    @Flag(help: "Name the mirror in the hosts files even if any user may listen on its port.") var acceptOpenPort =
+        false
     @OptionGroup var connection: ConnectionOptions
 
     private var hosts: NodeHosts? { certsDir.map { NodeHosts($0, before: laterDir, areCopies: true) } }
@@ -52,7 +55,8 @@ struct RelayMirrorCommand: AsyncParsableCommand {
 
     /// Runs until the task is cancelled.
     private func maintain(_ relay: MirrorRelay, _ probes: RelayLiveness, _ settings: AgentSettings) async throws {
-        var report = RelayReport(port: settings.mirror.listen.port, hostsDirectory: certsDir)
+        var report = RelayReport(
+            port: settings.mirror.listen.port, hostsDirectory: certsDir, acceptsOpenPort: acceptOpenPort)
         var written: RelayReport?
         var stamps: [String: [FileStamp?]]?
         var retry: ContinuousClock.Instant = .now
@@ -72,6 +76,7 @@ struct RelayMirrorCommand: AsyncParsableCommand {
             } catch { report.failure = "\(error)" }
             report.agentResponds = try await OwnThread.run { relay.probe() }
             report.wasUsed = relay.wasUsed
+            report.missingStep = Self.missingStep()
             probes.noteRound()
             guard report != written, Directory.exists(RelayReport.directory) else { continue }
             for check in report.checks where written?.checks.contains(check) != true {
@@ -86,7 +91,8 @@ struct RelayMirrorCommand: AsyncParsableCommand {
         let mirror = RegistryHosts.Host(
             address: "http://\(settings.mirror.listen)",
             capabilities: settings.cluster.tagFallback > .zero ? ["pull", "resolve"] : ["pull"])
-        let errors = try hosts.update(mirror, for: report.isPortOpenToAll ? [] : MirrorOptions.directories(settings))
+        let registries: [String] = report.refusesPort ? [] : MirrorOptions.directories(settings)
+        let errors = try hosts.update(mirror, for: registries, andNoOthers: report.isPortOpenToAll)
         report.failure = errors.values.compactMap { $0 as? SystemError }.map { "\($0)" }.min()
         report.skipped = errors.filter { !($1 is SystemError) }.map { "\(hosts.path)/\($0): \($1)" }.sorted()
         // Last, so that it includes the later directories, and its failure keeps no outdated entry.
@@ -94,6 +100,13 @@ struct RelayMirrorCommand: AsyncParsableCommand {
             let derived = try DerivedHosts(root: NodeRoot("/"), sources: [hosts.path], mirror: settings.mirror.listen)
             try GeneratedDirectory(path: forAgent, group: group).update(to: derived.forAgent)
         }
+    }
+
+    private static func missingStep() -> MissingStep? {
+        let bytes: [UInt8]? = tolerating("cannot read the result of later-hosts", mayBeMissing: true) {
+            try File(path: RelayReport.stepFile, flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK).contents(limit: 16 << 10)
+        }
+        return bytes.flatMap { MissingStep(text: String(decoding: $0, as: UTF8.self)) }
     }
 
     /// Before Linux 4.11 there is no such setting.
