@@ -73,7 +73,44 @@ def check_label_without_values() -> None:
         expect(agents(render(server, CHART, label), node({"pool": "a"})) == ["lazy"], "a pool cannot return to the snapshotter")
 
 
+def mirror_pod(objects: Objects, name: str = "chunkd") -> tuple[set[str], dict[str, list[str]]]:
+    """The node's directories that it mounts, and its containers' commands."""
+    pod = objects["DaemonSet", name]["spec"]["template"]["spec"]
+    return ({volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume},
+            {container["name"]: container["command"] for container in pod["containers"]})
+
+
+def check_platform_directories() -> None:
+    def running(kubelet: str, runtime: str) -> Any:
+        return node({}) | {"status": {"nodeInfo": {"kubeletVersion": kubelet, "containerRuntimeVersion": runtime}}}
+
+    def rancher(name: str) -> set[str]:
+        return {f"/var/lib/rancher/{name}/agent/containerd", f"/var/lib/rancher/{name}/agent/etc/containerd/certs.d"}
+
+    k3s, rke2 = (running(f"v1.34.1+{suffix}", "containerd://2.1.4-k3s2") for suffix in ("k3s1", "rke2r1"))
+    external = running("v1.34.1+k3s1", "containerd://2.1.4")
+    standard, everywhere = {"/etc", "/etc/containerd/certs.d", "/var/lib/containerd"}, "mirrorOnly=true"
+    with api_server() as server:
+        for nodes, values, name, wanted in [
+            ([k3s, running("v1.34.1", "")], everywhere, "chunkd", rancher("k3s")),
+            ([rke2], "mirror.nodes.label=pool,mirror.nodes.values={a}", "chunkd-mirror", rancher("rke2")),
+            ([k3s], f"{everywhere},mirror.hostsDir=", "chunkd", {"/var/lib/rancher/k3s/agent/containerd"}),
+            ([k3s], f"{everywhere},mirror.containerdRoot=/data/root", "chunkd", {"/etc", "/etc/containerd/certs.d", "/data/root"}),
+            ([external, k3s], everywhere, "chunkd", standard),
+            ([external], everywhere, "chunkd", standard),
+        ]:
+            APIServer.nodes = nodes
+            paths, commands = mirror_pod(render(server, CHART, "--set", values), name)
+            expect(paths == wanted, f"with {values} on {nodes}, the pod mounts {paths}")
+        APIServer.nodes = []
+    expect("--certs-dir=/etc/containerd/certs.d" in commands["later-hosts"], "containerd's configuration is not checked")
+    expect("--accept-open-port" not in commands["relay"], "an open port is accepted by default")
+    _, commands = mirror_pod(render(None, CHART, f"--set={everywhere},mirror.acceptOpenPort=true"))
+    expect("--accept-open-port" in commands["relay"], "mirror.acceptOpenPort is lost")
+
+
 def main() -> None:
+    check_platform_directories()
     check_notes()
     check_label_without_values()
     check_holder_role()

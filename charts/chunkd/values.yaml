@@ -55,14 +55,18 @@ mirror:
     # -- Values of that label. Required with the label, since all other nodes get the privileged installer.
     values: []
   # -- containerd's `config_path` on mirror-only nodes. If empty, nothing is written, and the node's own settings must
-  # name the mirror.
+  # name the mirror. On k3s and RKE2, the default stands for their directory.
   hostsDir: /etc/containerd/certs.d
   # -- The directories that follow it in `config_path`. They are read without root, so that their settings keep applying.
   laterHostsDirs: [/etc/docker/certs.d]
   # -- containerd's root on mirror-only nodes. Its blobs are mounted read-only, so that no layer is stored twice. May be empty.
+  # On k3s and RKE2, the default stands for their directory.
   containerdRoot: /var/lib/containerd
   # -- Loopback port of the mirror on mirror-only nodes. It is below 1024, since it receives registry passwords.
   port: 471
+  # -- Use the mirror even on nodes where any user may listen on that port, as on kind. Such a user can collect the
+  # passwords of the registries in `chunkd.mirror.registries`, by default all.
+  acceptOpenPort: false
 
 retain:
   # -- Disk space, such as `50GiB` or `50Gi`, in which a node keeps its share of recently used images and models

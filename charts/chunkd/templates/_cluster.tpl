@@ -8,7 +8,14 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- $isOpen := false -}}
 {{- $otherArchitectures := dict -}}
 {{- $taints := dict -}}
+{{- $distributions := dict -}}
 {{- range $nodes.items -}}
+{{- $runtime := dig "status" "nodeInfo" "containerRuntimeVersion" "" . -}}
+{{- if hasPrefix "containerd://" $runtime -}}
+{{- $distribution := regexFind "[+](k3s|rke2)" (dig "status" "nodeInfo" "kubeletVersion" "" .) | trimPrefix "+" -}}
+{{- /* Both can also use a containerd of the system. */ -}}
+{{- $_ := set $distributions (ternary $distribution "" (contains "-k3s" $runtime)) true -}}
+{{- end -}}
 {{- range .spec.taints -}}
 {{- $_ := set $taints .key true -}}
 {{- end -}}
@@ -33,6 +40,7 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- end -}}
 {{- end -}}
 {{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen "taints" (keys $taints | sortAlpha)
+    "embeddedContainerd" (ternary (keys $distributions | join "") "" (eq (len $distributions) 1))
     "architectures" (values $otherArchitectures | uniq | sortAlpha) "architecturesInUse" (uniq $inUse)) -}}
 {{- end -}}
 {{- toYaml (get .Values "_cluster") -}}

@@ -60,6 +60,23 @@ the last value, which returns that pool to the snapshotter.
 {{- $_ = set . "root" (set (pick .root "Release" "Chart" "Capabilities" "Files") "Values" $values) -}}
 {{- end -}}
 
+{{/*
+Replaces the default directories in .Values if all nodes run the containerd of k3s, or all that of RKE2. Such a node has
+no /var/lib/containerd. Another mirror.containerdRoot turns this off.
+*/}}
+{{- define "chunkd.findMirrorDirectories" -}}
+{{- $mirror := .Values.mirror -}}
+{{- if and (or .Values.mirrorOnly (get ($mirror.nodes | default dict) "values")) (eq $mirror.containerdRoot "/var/lib/containerd") -}}
+{{- with (fromYaml (include "chunkd.cluster" .)).embeddedContainerd -}}
+{{- $_ := set $mirror "containerdRoot" (printf "/var/lib/rancher/%s/agent/containerd" .) -}}
+{{- if eq $mirror.hostsDir "/etc/containerd/certs.d" -}}
+{{- $_ := set $mirror "hostsDir" (printf "/var/lib/rancher/%s/agent/etc/containerd/certs.d" .) -}}
+{{- $_ := set $mirror "laterHostsDirs" (without $mirror.laterHostsDirs "/etc/docker/certs.d") -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The container that owns the mirror's port and hosts entries: docs/internals/formats/node.md, "Mirror-only nodes". */}}
 {{- define "chunkd.relay" -}}
 name: relay
@@ -70,6 +87,9 @@ command:
   - --config=/etc/chunkd/config.yaml
   - --to=/run/chunkd-mirror/mirror.sock
   - --liveness=127.0.0.2:{{ .Values.mirror.port | int64 }}
+  {{- if .Values.mirror.acceptOpenPort }}
+  - --accept-open-port
+  {{- end }}
   {{- with .Values.mirror.hostsDir }}
   - --certs-dir={{ . }}
   {{- range without $.Values.mirror.laterHostsDirs . }}
@@ -104,6 +124,9 @@ volumeMounts:
   {{- range $index, $path := without $.Values.mirror.laterHostsDirs . }}
   - {name: hosts-{{ $index }}, mountPath: {{ quote $path }}, readOnly: true}
   {{- end }}
+  {{- if include "chunkd.inspectsContainerd" $ }}
+  - {name: containerd, mountPath: /run/chunkd-containerd, readOnly: true}
+  {{- end }}
   - {name: node, mountPath: /etc/chunkd/node}
   {{- /* For certificates that the hosts files name outside their directory. */}}
   {{- with $.Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
@@ -131,11 +154,24 @@ volumeMounts:
 {{- toYaml (uniq $found) -}}
 {{- end -}}
 
-{{/* The container that copies mirror.laterHostsDirs for the relay. It sees no more than any user of the node. */}}
+{{/* Not empty if the container later-hosts has the node's /etc, and so checks containerd's configuration. */}}
+{{- define "chunkd.inspectsContainerd" -}}
+{{- if has "/etc" (include "chunkd.laterAncestors" . | fromYamlArray) }}true{{ end -}}
+{{- end -}}
+
+{{/* The container that reads the node's files for the relay. It sees no more than any user of the node. */}}
 {{- define "chunkd.laterHosts" -}}
 {{- $paths := without .Values.mirror.laterHostsDirs .Values.mirror.hostsDir -}}
 name: later-hosts
-command: {{- concat (list "/usr/bin/chunkctl" "mirror" "copy-hosts" "--root=/host") $paths | toYaml | nindent 2 }}
+command:
+  - /usr/bin/chunkctl
+  - mirror
+  - copy-hosts
+  - --root=/host
+  {{- if include "chunkd.inspectsContainerd" . }}
+  - --certs-dir={{ .Values.mirror.hostsDir }}
+  {{- end }}
+  {{- toYaml $paths | nindent 2 }}
 {{ include "chunkd.imageFields" . }}
 # The relay trusts the copies, so this is neither the agent's user nor chunksnap's.
 securityContext:
@@ -147,6 +183,10 @@ volumeMounts:
   {{- end }}
   {{- range $index, $path := $paths }}
   - {name: hosts-{{ $index }}, mountPath: {{ quote $path }}}
+  {{- end }}
+  {{- if include "chunkd.inspectsContainerd" . }}
+  - {name: labels, mountPath: /run/labels, readOnly: true}
+  - {name: containerd, mountPath: /run/chunkd-containerd}
   {{- end }}
 {{- end -}}
 
@@ -163,6 +203,9 @@ volumeMounts:
 {{- end }}
 {{- range $index, $path := include "chunkd.laterAncestors" $ | fromYamlArray }}
 - {name: ancestor-{{ $index }}, hostPath: {path: {{ quote $path }}, type: Directory}}
+{{- end }}
+{{- if include "chunkd.inspectsContainerd" $ }}
+- {name: containerd, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
 {{- end }}
 {{- end }}
 {{- with .Values.mirror.containerdRoot }}

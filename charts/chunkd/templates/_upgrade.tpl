@@ -15,6 +15,7 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- $mirror := dict "hostsDir" "/etc/containerd/certs.d" "containerdRoot" "/var/lib/containerd" "port" 471
     "laterHostsDirs" (list "/etc/docker/certs.d") -}}
 {{- $_ := set .Values "mirror" (mergeOverwrite $mirror (.Values.mirror | default dict)) -}}
+{{- include "chunkd.findMirrorDirectories" . -}}
 {{- $_ := set .Values "retain" (.Values.retain | default dict) -}}
 {{- if eq (toString .Values.retain.size) "0" }}{{ $_ := set .Values.retain "size" "" }}{{ end -}}
 {{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
