@@ -252,6 +252,9 @@ package final class AgentRuntime: Sendable {
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, socket: PodEnvironment().mirrorSocket, onShortage: onShortage)
+        if let ingest: String = PodEnvironment().containerdIngest {
+            try ContainerdIngest.follow(ingest, for: service.bypassedPulls)
+        }
         await hubServer?.run(onShortage: onShortage)
         try gate.start()
         logger.info(

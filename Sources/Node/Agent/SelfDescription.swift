@@ -59,6 +59,7 @@ struct SelfDescription: Encodable {
         _ = MirrorMetrics(registry)
         _ = IndexerMetrics(registry)
         InstallerMetric.declare(in: registry, pod: PodEnvironment())
+        BypassedPulls.declareMetric(in: registry, of: nil)
         metrics = registry.declarations
     }
 }

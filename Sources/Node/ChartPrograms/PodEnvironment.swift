@@ -100,6 +100,9 @@ package struct PodEnvironment: Sendable {
     /// The directory of containerd's blobs, which the mirror uses in place of its own copies.
     package var containerdBlobs: String? { self["CONTAINERD_BLOBS"] }
 
+    /// The directory of containerd's unfinished downloads.
+    package var containerdIngest: String? { self["CONTAINERD_INGEST"] }
+
     /// `ip:port` of the controller's Service.
     package var controllerAddress: String? { self["CONTROLLER_SERVICE"].flatMap(address(ofService:)) }
 

@@ -79,6 +79,9 @@ package final class MirrorEndpoint: Sendable {
     /// The images that the mirror has seen, and whether each is chunkd's.
     package var manifests: ManifestNotes { service.manifests }
 
+    /// When the last request for a manifest or a blob arrived.
+    package var lastRequest: ContinuousClock.Instant? { service.lastRequest.withLock { $0 } }
+
     /// Has `body` called for each pull, before containerd gets its answer.
     package func onPull(_ body: @escaping @Sendable (MirrorPull) async -> Void) {
         service.pullObserver.withLock { $0 = MirrorService.PullObserver(notify: body) }

@@ -50,6 +50,8 @@ final class MirrorService: HTTPResponder {
     let pullObserver: Mutex<PullObserver?> = Mutex(nil)
     /// Held while cached layers are announced.
     let announcing = Mutex(())
+    /// When the last request for a manifest or a blob arrived.
+    let lastRequest: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     let isStopped = Atomic(false)
     let clientSpace: ClientSpace
     /// Pieces in flight beyond the first of each blob: 64 MiB of memory.
@@ -78,6 +80,7 @@ final class MirrorService: HTTPResponder {
         } catch {
             return refuse(.other, error.rawValue, status: error.status)
         }
+        if request.subject != .base { lastRequest.withLock { $0 = .now } }
         switch request.subject {
         case .base:
             count(.base, .ok)

@@ -422,6 +422,31 @@ tests:
       - eval_time: 40m
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples: []
+  - name: pulls bypass the mirror
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_mirror_bypassed_pulls{instance="n1", job="c"}', values: 0x5 1x5 2x50}
+    promql_expr_test:
+      - eval_time: 40m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdMirrorBypassed"}', value: 1}
+  - name: one pull has bypassed the mirror
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_mirror_bypassed_pulls{instance="n1", job="c"}', values: 1x60}
+    promql_expr_test:
+      - eval_time: 40m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
+  - name: a later pull has used the mirror
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_mirror_bypassed_pulls{instance="n1", job="c"}', values: 3x35 0x25}
+    promql_expr_test:
+      - eval_time: 40m
+        expr: count by (alertname) (ALERTS{alertstate="firing"})
+        exp_samples: []
   - name: the registry serves nearly everything
     interval: 1m
     input_series:

@@ -193,6 +193,14 @@ groups:
         annotations:
           summary: 'Layers of OCI images bypass the mirror on {{ $labels.instance }}: {{ $labels.reason }}'
           description: Pulls fall back to the registry, which then serves each node separately.
+      - alert: ChunkdMirrorBypassed
+        # A single pull may have met a restart of the mirror.
+        expr: chunkd_mirror_bypassed_pulls >= 2
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Pulls on {{ $labels.instance }} bypass the mirror
+          description: containerd has pulled images while the mirror got no request. Run helm test, which names the missing step.
       - alert: ChunkdOffloadLow
         # Only nodes with at least two peers count, and only once the registry has served them 10 GiB in an hour.
         expr: >-

@@ -144,6 +144,7 @@ spec:
             {{- end }}
             {{- if $hasBlobs }}
             - {name: CONTAINERD_BLOBS, value: /run/containerd-blobs}
+            - {name: CONTAINERD_INGEST, value: /run/containerd-ingest}
             {{- end }}
             {{- if $isMirror }}
             - {name: MIRROR_SOCKET, value: /run/chunkd-mirror/mirror.sock}
@@ -196,6 +197,7 @@ spec:
             - {name: doctor, mountPath: /run/chunkd-doctor, readOnly: true}
             {{- if $hasBlobs }}
             - {name: blobs, mountPath: /run/containerd-blobs, readOnly: true{{ if $isMirror }}, subPath: io.containerd.content.v1.content/blobs/sha256{{ end }}}
+            - {name: {{ ternary "blobs" "ingest" $isMirror }}, mountPath: /run/containerd-ingest, readOnly: true{{ if $isMirror }}, subPath: io.containerd.content.v1.content/ingest{{ end }}}
             {{- end }}
             {{- if eq $mode "issuer" }}
             {{- include "chunkd.issuerMounts" . | nindent 12 }}
@@ -267,8 +269,9 @@ spec:
         # The container `install` creates it, unless the node is not supported.
         - {name: node, hostPath: {path: {{ printf "%s/node" .Values.gate.hostDir | quote }}}}
         {{- if and $is.snapshots $is.peers }}
-        # A link to containerd's blobs, wherever the platform keeps them.
+        # Links to containerd's blobs and unfinished downloads, wherever the platform keeps them.
         - {name: blobs, hostPath: {path: {{ printf "%s/node/blobs" .Values.gate.hostDir | quote }}}}
+        - {name: ingest, hostPath: {path: {{ printf "%s/node/ingest" .Values.gate.hostDir | quote }}}}
         {{- end }}
         - {name: host-tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
         {{- end }}

@@ -261,7 +261,7 @@ node_files() {
 
 is_as_before() { node_files "$1" | diff "$state/node$1/files" -; }
 # The empty directories that are created for the volumes of a pod, even on a node that refuses chunkd.
-remove_mount_points() { on "$1" rm -df /run/chunkd /var/lib/chunkd{/agent,} /opt/chunkd{/node/blobs,/node,}; }
+remove_mount_points() { on "$1" rm -df /run/chunkd /var/lib/chunkd{/agent,} /opt/chunkd{/node/blobs,/node/ingest,/node,}; }
 
 has_image() { agent "$1" images -o json | jq -e --arg name "$2:1" 'any(.images[].references[]; . == $name)' >/dev/null; }
 lacks_image() { agent "$1" version >/dev/null && ! has_image "$@"; }

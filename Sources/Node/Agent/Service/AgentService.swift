@@ -19,6 +19,7 @@ package final class AgentService: ControlService {
     let status: NodeStatus
     let clusterStatus: ClusterStatus
     let cluster: ClusterNode?
+    let bypassedPulls: BypassedPulls
     private let legacyPulls: LegacyPullAdapter
     private let mounter: Mounter
     private let administration: ImageAdministration
@@ -46,6 +47,11 @@ package final class AgentService: ControlService {
             node.gate, node.fetchQueue, node.metrics.events
         )
         let mirrored: [String] = settings.mirror.enabled ? settings.mirror.registries : []
+        bypassedPulls = BypassedPulls(
+            lastRequest: { [weak mirror] in mirror?.lastRequest },
+            isSetUp: { mirrored.contains(MirrorRequest.everyRegistry) && PodEnvironment().installation?.state == .done }
+        )
+        BypassedPulls.declareMetric(in: node.metrics.registry, of: bypassedPulls)
         puller = PullHandler(
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
             mirrored: mirrored, metrics: node.metrics, logger: node.logger)
@@ -200,7 +206,8 @@ package final class AgentService: ControlService {
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
         let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) : []
-        return DoctorReply(checks: await installer + examiner.examine().checks + remote + hub + reach)
+        let bypass: [DoctorCheck] = bypassedPulls.check.map { [$0] } ?? []
+        return DoctorReply(checks: await installer + bypass + examiner.examine().checks + remote + hub + reach)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

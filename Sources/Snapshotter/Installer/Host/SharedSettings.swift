@@ -37,15 +37,18 @@ struct SharedSettings {
         if let kubelet { try shareProviders(of: kubelet) }
     }
 
-    /// Lets the agent serve peers the layers that containerd has kept of the images on overlayfs.
+    /// Lets the agent serve peers the layers that containerd has kept of the images on overlayfs, and notice its pulls.
     func shareContent(of images: [StoredImage]) throws {
-        let (link, blobs) = (paths.shared + "/blobs", runtime.root + "/io.containerd.content.v1.content/blobs/sha256")
-        // The agent's container could not start with a link that leads nowhere. Without one, containerd makes a directory.
-        if files.kind(blobs) != S_IFDIR {
-            if files.linkTarget(link) != nil { try files.remove(link) }
-        } else if files.linkTarget(link) != blobs {
-            files.removeIfEmpty(link)
-            try files.link(link, to: blobs)
+        for (name, directory) in [("blobs", "blobs/sha256"), ("ingest", "ingest")] {
+            let link: String = "\(paths.shared)/\(name)"
+            let target: String = "\(runtime.root)/io.containerd.content.v1.content/\(directory)"
+            // The agent's container could not start with a link that leads nowhere. Without one, containerd makes a directory.
+            if files.kind(target) != S_IFDIR {
+                if files.linkTarget(link) != nil { try files.remove(link) }
+            } else if files.linkTarget(link) != target {
+                files.removeIfEmpty(link)
+                try files.link(link, to: target)
+            }
         }
         let kept: [StoredImage] = images.filter { $0.snapshots["overlayfs"] != nil && !$0.name.hasPrefix("sha256:") }
         let lines = Set(kept.map { "\(ImageName.repository($0.name)) \($0.manifest)\n" })
