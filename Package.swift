@@ -207,8 +207,8 @@ let package = Package(
         ours(
             "ChartPrograms",
             [
-                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Kubernetes", "LinuxSystem", "OCISpec",
-                "PKI", "PeerNetwork", "Settings", "Telemetry", logging,
+                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes", "LinuxSystem",
+                "OCISpec", "PKI", "PeerNetwork", "Settings", "Telemetry", logging, nioCore,
             ]),
         ours(
             "Fetching",
@@ -411,7 +411,7 @@ let package = Package(
             "ChartProgramsTests",
             [
                 "ChartPrograms", "ChunkCore", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
-                "LinuxSystem", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
+                "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
             ]),
         tests("ChunkCoreTests", ["ChunkCore", "TestSupport"]),
         tests("FairShareTests", ["FairShare"]),

@@ -1,10 +1,12 @@
 """Checks which agent each node gets with mirrorOnly, mirror.nodes and retain, and what the notes say. scripts/check-chart runs it."""
 
+import json
 import subprocess
 from typing import Any
 
 import yaml
 from helm import CHART, ROLE, APIServer, Objects, api_server, expect, hook_events, node, pods_on, render, runs_on, template
+from schemas import violations
 
 HOOKS = "--set=hooks.enabled=true"
 
@@ -73,7 +75,23 @@ def check_label_without_values() -> None:
         expect(agents(render(server, CHART, label), node({"pool": "a"})) == ["lazy"], "a pool cannot return to the snapshotter")
 
 
+def check_helm_test() -> None:
+    """The test may create pods only where it pulls, and that pod has no more rights than the host's network."""
+    for values, use in {"mirrorOnly=false": "nothing", "csi.enabled=true": "some", "containerd.defaultSnapshotter=true": "all"}.items():
+        objects = render(None, CHART, HOOKS, "--set", values)
+        said = variables({"spec": {"template": objects["Pod", "chunkd-test"]}}, "test")
+        verbs = [rule["verbs"] for rule in objects["Role", "chunkd-test"]["rules"] if "resourceNames" not in rule]
+        expect((said["USE"], verbs) == (use, [["list", "create"] if use == "all" else ["list"]]), f"helm test with {values}")
+    pod = json.loads(said["PULL_POD"])
+    expect(not (wrong := violations(pod, "1.29")), f"the test's second pod: {wrong}")
+    spec = pod["spec"]
+    expect(not spec["automountServiceAccountToken"] and all("emptyDir" in volume for volume in spec["volumes"]), "it has access")
+    contexts = [container["securityContext"] for container in spec["initContainers"] + spec["containers"]]
+    expect(all(context["runAsNonRoot"] and context["capabilities"] == {"drop": ["ALL"]} for context in contexts), "it has rights")
+
+
 def main() -> None:
+    check_helm_test()
     check_notes()
     check_label_without_values()
     check_holder_role()

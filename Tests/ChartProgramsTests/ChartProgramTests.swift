@@ -221,12 +221,8 @@ import Testing
         #expect(try IdentityStore(files: files, trustDomain: domain).require().name.text == "a")
     }
 
-    @Test func theTestReadsMountsAndMetrics() {
+    @Test func theTestReadsMounts() {
         #expect(ChartTest.isOnChunkd(mounts: "overlay / overlay rw,upperdir=/var/lib/chunkd/gate/snapshots/1/fs 0 0"))
         #expect(!ChartTest.isOnChunkd(mounts: "overlay / overlay rw,lowerdir=/gate/snapshots/1,upperdir=/c/1/fs 0 0"))
-        let metrics = "chunkd_gate_connected 1\n" + #"chunkd_cluster_members{state="alive"} 2"#
-        #expect(ChartTest.problem(metrics: metrics, members: 2) == nil)
-        #expect(ChartTest.problem(metrics: metrics, members: 3)?.hasPrefix("sees 2 of 3") == true)
-        #expect(ChartTest.problem(metrics: "", members: 0)?.contains("not connected") == true)
     }
 }

@@ -25,6 +25,6 @@ import Testing
         let pod = Fixture.pod(on: "a", metadata: #""annotations":{"chunkd.dev/mirror-only":"true"},"#)
         #expect(try move(pod).isOver(desired: 1))
         #expect(NodeWait(for: .left).progress(of: try Fixture.decode(pod)) == .done)
-        #expect(ChartTest.problem(metrics: "chunkd_gate_connected 0\nchunkd_mirror_only 1\n", members: 0) == nil)
+        #expect(AgentReport(metrics: "chunkd_gate_connected 0\nchunkd_mirror_only 1\n").isConnected)
     }
 }

@@ -2,12 +2,13 @@ import Concurrency
 import Glibc
 import LinuxSystem
 
-/// `chunkd pod NAME`: the small programs of the chart's pods. The image has an entry point `/usr/bin/NAME` for each.
+/// `chunkd pod NAME`: the small programs of the chart's pods. The image has an entry point `/usr/bin/NAME` for most.
 /// The chart configures them with environment variables, and they are no public interface.
 package enum ChartProgram: String, CaseIterable, Sendable {
     case agentStart = "agent-start"
     case hook = "chart-hook"
     case test = "chart-test"
+    case testRegistry = "test-registry"
     case certificate = "node-certificate"
     case labels = "node-labels"
     case zone = "node-zone"
@@ -28,6 +29,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
             case .certificate: try NodeCertificate.issue(in: pod)
             case .hook: try program.runUntilSignal { try await ChartHook(pod, say: say).run(rest) }
             case .test: try program.runUntilSignal { try await ChartTest(pod).run(say: say) }
+            case .testRegistry: try program.runUntilSignal { try await TestRegistry(pod).run() }
             case .labels: try program.runUntilSignal { try await LabelReader(pod, say: say).follow() }
             case .zone: try program.runUntilSignal { try await LabelReader(pod, say: say).readZoneOnce() }
             }
@@ -44,7 +46,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
             _exit(0)
         }
         while try signals.wait().signals.isEmpty {}
-        if self != .labels { throw ProgramError("interrupted") }
+        if ![.labels, .testRegistry].contains(self) { throw ProgramError("interrupted") }
     }
 
     private func say(_ message: String) {

@@ -90,6 +90,7 @@ struct Pod: Decodable, Sendable {
 
     struct Status: Decodable, Sendable {
         let phase: String?
+        let message: String?
         let podIP: String?
         let conditions: [Condition]?
         let initContainerStatuses: [Container]?

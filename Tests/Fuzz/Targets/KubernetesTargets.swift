@@ -17,6 +17,7 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
     for case .changed(let pod) in pods.decode(bytes) {
         cluster.pods.note(pod, now: .zero)
         cluster.missing.note(pod)
+        _ = TestPod.outcome(of: pod)
     }
     require(cluster.missing.text { _ in false }.utf8.count <= MissingAgents.maxResponseBytes, "too long for an agent")
     let actions = cluster.taints.actions(pods: cluster.pods, arePodsCurrent: true, now: .seconds(180))
@@ -34,7 +35,7 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
     let whole = String(decoding: bytes, as: UTF8.self)
     let reasons = MissingAgents.reasons(in: whole)
     require(reasons.count <= MissingAgents.maxNodes, "too many nodes")
-    for reason in Array(reasons.values) + [InstallerStatus(whole).reason] {
+    for reason in Array(reasons.values) + [InstallerStatus(whole).reason, AgentReport(metrics: whole).reason] {
         require(reason.utf8.count <= InstallerStatus.maxLineBytes, "too long a reason")
         require(reason.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for a terminal")
     }

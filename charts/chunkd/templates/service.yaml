@@ -1,4 +1,4 @@
-# Headless: its name has the addresses of all agents, for monitoring and `helm test`.
+# Headless: its name has the addresses of all agents, for monitoring.
 apiVersion: v1
 kind: Service
 metadata:

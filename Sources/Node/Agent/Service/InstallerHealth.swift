@@ -42,7 +42,7 @@ enum InstallerMetric {
         registry.onCollect {
             guard let status = pod.installation else { return }
             errors.mirror(total: status.toleratedErrors)
-            let series: Gauge = info[status.state.rawValue, String(status.reason.prefix(255))]
+            let series: Gauge = info[status.state.rawValue, status.reason]
             current.withLock { current in
                 if current !== series { current?.set(0) }
                 series.set(1)

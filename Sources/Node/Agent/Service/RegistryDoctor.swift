@@ -1,4 +1,5 @@
 import Catalogue
+import ChartPrograms
 import Concurrency
 import ControlAPI
 import HTTPTransfer
@@ -24,7 +25,7 @@ struct RegistryDoctor {
         let mirrored: [String] = self.mirrored.filter { $0 != MirrorRequest.everyRegistry }
         let configured = Set(await registry.configuredRegistries() + mirrored)
         var used: Set<String> = []
-        for image in (try? await catalogue.images()) ?? [] {
+        for image in (try? await catalogue.images()) ?? [] where image.repository != TestImage.repository {
             // A model may have come from another endpoint than the node's.
             if let reference = try? Reference(image.repository), !reference.isHub { used.insert(reference.registry) }
         }

@@ -1,27 +1,45 @@
 import Concurrency
-import Glibc
 import HTTPTransfer
+import Kubernetes
 import LinuxSystem
 
-/// `chart-test`, the pod of `helm test`: the agents are connected to their gates and, with PEERS, see each other. With
-/// SNAPSHOTS, containerd runs this pod on chunkd. The headless SERVICE has the agents' addresses.
+/// `chart-test`, the pod of `helm test`: docs/install/testing.md. It checks the agents that the label selector AGENTS
+/// matches, and then runs the `PullProof`. With SNAPSHOTS, containerd runs this pod on chunkd.
 struct ChartTest: Sendable {
-    /// A large cluster is sampled.
-    private static let maxAgents: Int = 50
-    private static let timeout: Duration = .seconds(180)
+    private enum Finding: Sendable {
+        case good(TestedRelease.Agent)
+        /// `isFinal`: waiting does not help.
+        case problem(String, isFinal: Bool = false)
+    }
+
+    /// How long agents may take to start.
+    var timeout: Duration = .seconds(180)
+    /// How long they may take to notice a step that the operator has just taken.
+    var grace: Duration = .seconds(10)
+
+    private static let agentsAtOnce: Int = 50
+    private static let maxProblems: Int = 20
 
     private let pod: PodEnvironment
-    private let service: String
+    private let release: TestedRelease
+    private let selector: String
     private let port: Int
+    private let api: KubernetesClient
     private let client = TransferClient()
+
+    private var podsPath: String { "/api/v1/namespaces/\(KubernetesClient.escaped(release.namespace))/pods" }
 
     init(_ pod: PodEnvironment) throws {
         self.pod = pod
-        service = try pod.required("SERVICE")
+        release = try TestedRelease(pod)
+        selector = try pod.required("AGENTS")
         port = try pod.number("METRICS_PORT", in: 1...65_535)
+        api = try pod.client()
     }
 
-    func run(say: (String) -> Void) async throws {
+    func run(say: @escaping (String) -> Void) async throws {
+        let agents: [TestedRelease.Agent] = try await waitForAgents()
+        say("ok: \(agents.count) agents are running" + (release.hasPeers ? " and see each other" : ""))
         if pod["SNAPSHOTS"] == "true" {
             let mounts = try readProcFile("/proc/self/mounts", limit: 1 << 20)
             guard Self.isOnChunkd(mounts: String(decoding: mounts, as: UTF8.self)) else {
@@ -31,22 +49,22 @@ struct ChartTest: Sendable {
             }
             say("ok: containerd runs this pod on chunkd's snapshots")
         }
-        let hasPeers = pod["PEERS"] == "true"
-        let end = ContinuousClock.now + Self.timeout
-        while true {
-            let agents = Self.addresses(of: service)
-            let found = await Array(agents.prefix(Self.maxAgents)).concurrentMap {
-                await problem(at: $0, members: hasPeers ? agents.count : 0)
-            }
-            let problems =
-                agents.isEmpty
-                ? ["\(service) has no addresses: are the DaemonSet's pods running?"] : found.compactMap { $0 }
-            if problems.isEmpty {
-                return say("ok: \(agents.count) agents are running" + (hasPeers ? " and see each other" : ""))
-            }
-            guard .now < end else { throw ProgramError(problems.joined(separator: "\nFAILED: ")) }
-            try await Task.sleep(for: .seconds(2))
+        let serving: [TestedRelease.Agent] = agents.filter { release.servesPulls(isMirrorOnly: $0.isMirrorOnly) }
+        if serving.isEmpty, release.use == .nothing {
+            throw ProgramError(
+                "no image uses chunkd, because no mode is selected. Run one of:\n"
+                    + ["containerd.defaultSnapshotter=true", "mirrorOnly=true"].map(release.upgrade).joined(
+                        separator: "\n"))
         }
+        if agents.count > 1, !release.hasPeers {
+            throw ProgramError(
+                "the nodes share nothing, because they have no certificates. Run: "
+                    + release.upgrade(setting: "certificates.mode=issuer")
+                    + "\nOn Kubernetes 1.29, choose another mode: see docs/operate/peers.md")
+        }
+        guard !serving.isEmpty else { return say("skipped: pulls, since containerd does not use chunkd by default") }
+        let puller = try TestPod(pod, client: api, podsPath: podsPath)
+        try await PullProof(release: release, pull: puller.pull, say: say).run(on: serving)
     }
 
     static func isOnChunkd(mounts: String) -> Bool {
@@ -56,42 +74,76 @@ struct ChartTest: Sendable {
         }
     }
 
-    /// Nil if the agent with these metrics is connected to its gate and sees at least `members` nodes.
-    static func problem(metrics: String, members: Int) -> String? {
-        func value(_ name: String) -> Int {
-            let line = metrics.split(separator: "\n").first { $0.hasPrefix(name + " ") }
-            return line.flatMap { Double($0.dropFirst(name.count + 1)) }.flatMap { Int(exactly: $0) } ?? 0
+    private func waitForAgents() async throws -> [TestedRelease.Agent] {
+        let start: ContinuousClock.Instant = .now
+        while true {
+            var (agents, problems, isFinal): ([TestedRelease.Agent], [String], Bool) = ([], [], false)
+            for finding in await examineAgents() {
+                switch finding {
+                case .good(let agent): agents.append(agent)
+                case .problem(let text, isFinal: true):
+                    problems.insert(text, at: 0)
+                    isFinal = true
+                case .problem(let text, _): problems.append(text)
+                }
+            }
+            if problems.isEmpty { return agents }
+            guard .now - start < (isFinal ? grace : timeout) else {
+                let rest: Int = problems.count - Self.maxProblems
+                throw ProgramError(
+                    problems.prefix(Self.maxProblems).joined(separator: "\nFAILED: ")
+                        + (rest > 0 ? "\nand \(rest) more nodes" : ""))
+            }
+            try await Task.sleep(for: .seconds(2))
         }
-        guard value("chunkd_gate_connected") == 1 || value("chunkd_mirror_only") == 1 else {
-            return "the agent is not connected to chunkgate"
-        }
-        let alive = value(#"chunkd_cluster_members{state="alive"}"#)
-        return alive < members ? "sees \(alive) of \(members) nodes; run chunkctl doctor there" : nil
     }
 
-    private func problem(at host: String, members: Int) async -> String? {
+    private func examineAgents() async -> [Finding] {
+        var pods: [Pod] = []
+        do throws(KubernetesError) {
+            try await api.list(Pod.self, at: podsPath, selector: selector) { pods.append($0) }
+        } catch { return [.problem(error.message)] }
+        guard !pods.isEmpty else {
+            return [.problem("no agent runs. To see why, run: kubectl -n \(release.namespace) describe daemonset")]
+        }
+        let members: Int = release.hasPeers ? pods.count : 0
+        var findings: [Finding] = []
+        for start in stride(from: 0, to: pods.count, by: Self.agentsAtOnce) {
+            findings += await Array(pods[start...].prefix(Self.agentsAtOnce)).concurrentMap {
+                await examine($0, members: members)
+            }
+        }
+        return findings
+    }
+
+    private func examine(_ agent: Pod, members: Int) async -> Finding {
+        let (name, node) = (agent.metadata.name, agent.node ?? agent.metadata.name)
+        guard let report: AgentReport = await report(of: agent) else {
+            let found: String = agent.isReady ? "does not respond" : agent.progress
+            return .problem(
+                "\(node): the agent's pod \(found). To see why, run: kubectl -n \(release.namespace) describe pod \(name)"
+            )
+        }
+        let advice: String = "For details, run: \(release.chunkctl("doctor", in: name))"
+        if release.servesPulls(isMirrorOnly: agent.isMirrorOnly), report.state != .done {
+            return .problem(
+                "\(node): the node's setup is \(report.state.rawValue): \(report.reason)\n\(advice)",
+                isFinal: ![.waiting, .retrying].contains(report.state))
+        }
+        guard report.isConnected else { return .problem("\(node): the agent is not connected to chunkgate. \(advice)") }
+        guard report.members >= members else {
+            return .problem("\(node): the agent sees \(report.members) of \(members) nodes. \(advice)")
+        }
+        return .good(TestedRelease.Agent(pod: name, node: node, isMirrorOnly: agent.isMirrorOnly, report: report))
+    }
+
+    private func report(of agent: Pod) async -> AgentReport? {
+        guard let address: String = agent.status?.podIP else { return nil }
         let request = TransferRequest(
-            url: "http://\(socketAddress(host, port))/metrics", timeouts: TransferTimeouts(total: .seconds(5)))
-        guard let result = try? await client.perform(request, sink: .collecting(limit: 4 << 20)),
+            url: "http://\(socketAddress(address, port))/metrics", timeouts: TransferTimeouts(total: .seconds(5)))
+        guard let result = try? await client.perform(request, sink: .collecting(limit: AgentReport.maxBytes)),
             result.head.status == 200
-        else { return "\(host): the agent does not respond" }
-        return Self.problem(metrics: String(decoding: result.body, as: UTF8.self), members: members)
-            .map { "\(host): \($0)" }
-    }
-
-    /// Blocks.
-    private static func addresses(of name: String) -> [String] {
-        var hints = addrinfo()
-        hints.ai_socktype = Int32(SOCK_STREAM.rawValue)
-        var list: UnsafeMutablePointer<addrinfo>?
-        guard getaddrinfo(name, nil, &hints, &list) == 0, let first = list else { return [] }
-        defer { freeaddrinfo(first) }
-        let hosts = sequence(first: first) { $0.pointee.ai_next }.compactMap { entry -> String? in
-            var host = [CChar](repeating: 0, count: 64)
-            let status = getnameinfo(entry.pointee.ai_addr, entry.pointee.ai_addrlen, &host, 64, nil, 0, NI_NUMERICHOST)
-            let bytes = host.prefix { $0 != 0 }.map { UInt8(bitPattern: $0) }
-            return status == 0 ? String(decoding: bytes, as: UTF8.self) : nil
-        }
-        return Set(hosts).sorted()
+        else { return nil }
+        return AgentReport(metrics: String(decoding: result.body, as: UTF8.self))
     }
 }
