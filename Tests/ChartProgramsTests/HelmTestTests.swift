@@ -3,7 +3,7 @@ import HTTPServing
 import HTTPTransfer
 import LinuxSystem
 import OCISpec
-import Synchronization
+import PeerTestSupport
 import Telemetry
 import TestSupport
 import Testing
@@ -227,12 +227,11 @@ private func failure(_ body: () async throws -> Void) async -> String {
         let image = TestImage(seed: "1")
         #expect(image.reference == TestImage(seed: "1").reference)
         #expect(image.layer.digest != TestImage(seed: "2").layer.digest)
-        let index = try OCIJSON.decode(ImageIndex.self, from: image.index.bytes)
+        let index: ImageIndex = try Fixture.decode(String(decoding: image.index.bytes, as: UTF8.self))
         #expect(index.manifests.map(\.digest) == image.manifests.map(\.digest))
         for (manifest, config) in zip(image.manifests, image.configs) {
             let parsed = try OCIImage(
-                manifest: try OCIJSON.decode(Manifest.self, from: manifest.bytes), bytes: manifest.bytes,
-                config: config.bytes)
+                manifest: try Fixture.decode(String(decoding: manifest.bytes, as: UTF8.self)), config: config.bytes)
             #expect(parsed.layers.map(\.diffID) == [image.layer.digest])
         }
         let directory: String = root.path
