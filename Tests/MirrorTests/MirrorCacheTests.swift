@@ -64,7 +64,8 @@ import Testing
         let origin: RegistryFixture = try RegistryFixture.start()
         _ = try await PushedImage.push(to: origin, "app", layers: [100_000])
         let hosts: String = "[host.'http://\(locked.host)']\n\(Self.header)"
-        try await with(origin.host, server: "server = 'http://\(origin.host)'", hosts: hosts) { rig in
+        try await with(origin.host, server: "server = 'http://\(origin.host)'", hosts: hosts) {
+            (rig: MirrorRig) async throws in
             #expect(try await pull(from: origin.host, rig, key: Self.key) == [200, 200])
             #expect(try await verdict(at: origin.host, rig) == .anonymous)
             for key in [nil, "", Self.key + "k"] {
@@ -75,7 +76,8 @@ import Testing
     }
 
     @Test func theNodesHeaderDoesNotMakeAnImagePublic() async throws {
-        try await with(locked.host, server: "server = 'http://\(locked.host)'\n\(Self.header)") { rig in
+        try await with(locked.host, server: "server = 'http://\(locked.host)'\n\(Self.header)") {
+            (rig: MirrorRig) async throws in
             #expect(try await pull(from: locked.host, rig, key: Self.key) == [200, 200])
             #expect(try await verdict(at: locked.host, rig) == .restricted)
             #expect(try await pull(from: locked.host, rig, key: nil) == [401, 401])
@@ -83,7 +85,8 @@ import Testing
     }
 
     @Test func aShortKeyIsIgnored() async throws {
-        try await with(locked.host, server: "server = 'http://\(locked.host)'\n\(Self.header)", key: "k") { rig in
+        try await with(locked.host, server: "server = 'http://\(locked.host)'\n\(Self.header)", key: "k") {
+            (rig: MirrorRig) async throws in
             let statuses: [Int] = try await pull(from: locked.host, rig, key: "k")
             #expect(statuses == [401, 401])
         }

@@ -39,7 +39,7 @@ import Testing
     }
 
     @Test func theMirrorGoesOnOnlyWhereContainerdWould() async throws {
-        try await RegistryClient.with(configuration(servesOthers: true)) { mirror in
+        try await RegistryClient.with(configuration(servesOthers: true)) { (mirror: RegistryClient) async throws in
             #expect(try await caller(nil, mirror).readError(name)?.isLeftToContainerd == true)
             try cache.accept([], otherwise: 429)
             #expect(try await caller("other", mirror).readError(name)?.isLeftToContainerd == true)
@@ -53,7 +53,7 @@ import Testing
     }
 
     @Test func theMirrorAsksAFailedCacheEveryTime() async throws {
-        try await RegistryClient.with(configuration(servesOthers: true)) { mirror in
+        try await RegistryClient.with(configuration(servesOthers: true)) { (mirror: RegistryClient) async throws in
             let client: RegistryClient = caller("cache", mirror)
             try cache.accept([], otherwise: 500)
             #expect(try await client.readError(name) == nil)
@@ -73,7 +73,7 @@ import Testing
     @Test func aHostWhoseHeaderIsWithheldIsTheLast() async throws {
         try writeHosts("header = {X-Test = 'secret'}")
         try cache.accept([], otherwise: 404)
-        try await RegistryClient.with(configuration(servesOthers: true)) { mirror in
+        try await RegistryClient.with(configuration(servesOthers: true)) { (mirror: RegistryClient) async throws in
             #expect(try await caller("other", mirror).readError(name)?.code == .notFound)
             #expect(registry.requests == [] && cache.count("secret") == 0)
             let keyed = RegistryClient(
@@ -88,7 +88,7 @@ import Testing
         let secure = try FakeRegistry(accepting: "none", tls: try TestPKI(in: directory))
         try directory.write(
             "\(registry.host)/hosts.toml", "server = 'http://\(registry.host)'\n[host.'https://\(secure.host)']\n")
-        try await RegistryClient.with(configuration(servesOthers: true)) { mirror in
+        try await RegistryClient.with(configuration(servesOthers: true)) { (mirror: RegistryClient) async throws in
             #expect(try await caller(nil, mirror).readError(name)?.transfer == .certificate)
             let image = try Reference(name + ":1")
             #expect(await mirror.mirrorThatRejects(image) == secure.host)
@@ -98,7 +98,7 @@ import Testing
 
     @Test func unknownHostsAreLeftToContainerd() async throws {
         try writeHosts("ca = ")
-        try await RegistryClient.with(configuration(servesOthers: true)) { mirror in
+        try await RegistryClient.with(configuration(servesOthers: true)) { (mirror: RegistryClient) async throws in
             #expect(try await caller(nil, mirror).readError(name)?.code == .configuration)
             #expect(mirror.hasMirrors(registry.host))
         }
@@ -106,7 +106,7 @@ import Testing
 
     @Test func theAgentNoticesACacheThatRejectsIt() async throws {
         let image = try Reference("\(name)@\(FakeRegistry.digest)")
-        try await RegistryClient.with(configuration(servesOthers: false)) { agent in
+        try await RegistryClient.with(configuration(servesOthers: false)) { (agent: RegistryClient) async throws in
             #expect(await agent.mirrorThatRejects(image) == cache.host)
             #expect(try await agent.readError(name) == nil, "the reads of running containers go on")
             await agent.pullCredentials?.store(.user("cache"), for: image)
@@ -118,7 +118,7 @@ import Testing
         let image = try Reference("\(name)@\(FakeRegistry.digest)")
         try registry.accept(["other"])
         try cache.accept([], otherwise: 404)
-        try await RegistryClient.with(configuration(servesOthers: false)) { agent in
+        try await RegistryClient.with(configuration(servesOthers: false)) { (agent: RegistryClient) async throws in
             await agent.pullCredentials?.store(.user("cache"), for: image)
             let found: [Descriptor] = try await agent.referrers(of: FakeRegistry.digest, artifactType: "a/b", in: image)
             #expect(found.isEmpty && registry.count("/referrers/") > 0 && registry.count("password=cache") == 0)
