@@ -160,6 +160,7 @@ TEST = [
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
 KUBERNETES |= {"neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "relabeled": 300}
+KUBERNETES |= {"mirror-kubeadm": 400, "mirror-clouds": 600, "mirror-distributions": 600}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -190,6 +191,7 @@ LONG = [
         ROOT, downloads=True),
     *(Job(f"mirror-streams-{version}", 450, f"{PYTEST}/test_mirror_streams.py -m long --containerd {version}", ROOT, waits=True)
       for version in ("1.7", "2.1")),
+    *(Job(f"platforms-{version}", 90, f"{PYTEST}/test_platforms.py -m long --containerd {version}", ROOT) for version in ("1.7", "2.1")),
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),

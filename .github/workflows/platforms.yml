@@ -40,6 +40,7 @@ jobs:
       fail-fast: false
       matrix:
         platform: [kind, k3s]
+        mode: [snapshotter, mirror-only]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
     steps:
@@ -65,7 +66,10 @@ jobs:
           curl --fail --silent --show-error --location https://get.k3s.io | sh -s - --write-kubeconfig-mode 644
           sudo k3s ctr images import chunkd.tar
           echo KUBECONFIG=/etc/rancher/k3s/k3s.yaml >>"$GITHUB_ENV"
-      - run: cluster/kubernetes/try-cluster chunkd.test/chunkd docker.io/library/python:3.13-slim
+      - name: Try the chart
+        env:
+          MODE: ${{ matrix.mode }}
+        run: cluster/kubernetes/try-cluster chunkd.test/chunkd docker.io/library/python:3.13-slim "$MODE"
       - if: failure()
         run: |
           kubectl get pods,events --all-namespaces -o wide

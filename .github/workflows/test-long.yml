@@ -30,8 +30,8 @@ jobs:
           - {name: long-8, tier: long, jobs: --part 8/8}
           - {name: containerd-2.3, tier: test, containerd: 2.3.7, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
           - {name: containerd-2.4, tier: test, containerd: 2.4.2, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
-          - {name: containerd-2.3-slow, tier: long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree}
-          - {name: containerd-2.4-slow, tier: long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree}
+          - {name: containerd-2.3-slow, tier: long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree platforms-2.1}
+          - {name: containerd-2.4-slow, tier: long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree platforms-2.1}
     name: ${{ matrix.name }}
     runs-on: ubuntu-26.04
     # GitHub allows six hours. Tests/Scripts/test_workflows.py fails when the long tier needs more parts.

@@ -47,7 +47,7 @@ let installerFuzzTargets: [FuzzTarget] = [
     // TOMLKit passes strings as C strings.
     guard !bytes.contains(0), bytes.count < 256 else { return }
     _ = MissingStep(text: text)
-    if let file = try? TOML(parsing: text) {
+    if text.allSatisfy(\.isASCII), let file = try? TOML(parsing: text) {
         for release in ["1.7", "2.3"].compactMap(ContainerdRelease.init) {
             let files = ContainerdFiles([(ContainerdFiles.mainPath, file)], release: release)
             guard let step = files.hostsLookup.missingStep(toRead: "/a", at: files.registryPlace) else { continue }

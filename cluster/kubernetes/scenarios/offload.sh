@@ -10,6 +10,18 @@ add_authority() {
     local host
     for host in registry.test private.test; do install -D -m 600 "$state/pki/ca.crt" "$(hosts_of "$1")/$host/ca.crt"; done
 }
+# authority_values REGISTRY…: writes $state/values.yaml, with which the agent has these registries' CA.
+authority_values() {
+    kubectl get namespace chunkd >/dev/null 2>&1 || kubectl create namespace chunkd >/dev/null
+    kubectl -n chunkd get configmap authority >/dev/null 2>&1 ||
+        kubectl -n chunkd create configmap authority --from-file="$state/pki/ca.crt" >/dev/null
+    cat >"$state/values.yaml" <<YAML
+chunkd: {registries: {$(printf '%s: {caFile: /etc/authority/ca.crt},' "$@")}}
+agent:
+  extraVolumes: [{name: registry-ca, configMap: {name: authority}}]
+  extraVolumeMounts: [{name: registry-ca, mountPath: /etc/authority}]
+YAML
+}
 is_mirroring() { doctor_says "$1" '^ok +mirror port' && agent "$1" doctor; }
 mirroring() {
     local n
