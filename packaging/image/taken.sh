@@ -26,7 +26,7 @@ take() {
 }
 # linked PROGRAM…: the libraries they link, and the loader.
 linked() {
-    ldd "$@" | awk '$2 == "=>" && $3 ~ /^\// {print $3} $1 ~ /^\/.*ld-/ {print $1}' | sort -u
+    ldd "$@" | awk '$2 == "=>" && $3 ~ /^\// {print $3} $1 ~ /^\/.*\/ld-[^\/]*$/ {print $1}' | sort -u
 }
 # What is linked into the programs themselves.
 taken_static() { for package in libssl-dev libc6-dev libstdc++-12-dev; do taken static "$package"; done; }
