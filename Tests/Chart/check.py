@@ -55,12 +55,14 @@ def check_mirror_pod(pod, values):
     later = dict.fromkeys(("later-hosts", "/" + path.split("/")[1], True) for path in mirror["laterHostsDirs"])
     wanted = [("relay", mirror["hostsDir"], False), ("restore", mirror["hostsDir"], False), *later] if mirror["hostsDir"] else []
     if mirror["containerdRoot"]:
-        wanted += [("agent", f"{mirror['containerdRoot']}/io.containerd.content.v1.content/{name}", True) for name in ("blobs/sha256", "ingest")]
+        content = mirror["containerdRoot"] + "/io.containerd.content.v1.content/"
+        wanted += [("agent", content + name, True) for name in ("blobs/sha256", "ingest")]
     paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
     containers = pod.get("initContainers", []) + pod["containers"]
     found = [(container["name"], f"{paths[mount['name']]}/{mount.get('subPath', '')}".rstrip("/"), mount.get("readOnly", False))
              for container in containers for mount in container["volumeMounts"] if mount["name"] in paths]
-    expect(found == wanted and len(paths) == len({path.split("/io.containerd")[0] for _, path, _ in wanted}), f"a mirror-only pod mounts {found} of {paths}")
+    roots = {path.split("/io.containerd")[0] for _, path, _ in wanted}
+    expect(found == wanted and len(paths) == len(roots), f"a mirror-only pod mounts {found} of {paths}")
     created = {volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume and volume["hostPath"]["type"] != "Directory"}
     expect(created <= {mirror["hostsDir"]}, f"the kubelet may create {created}")
     expect(not HOST & {container["name"] for container in containers}, "a mirror-only pod has a privileged container")
