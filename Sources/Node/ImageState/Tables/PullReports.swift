@@ -7,8 +7,9 @@ import Synchronization
 package final class PullReports: Sendable {
     private struct Report {
         let manifest: Digest
-        /// The reference of an image that was left to containerd, which chunkd knows by nothing else.
-        var name: String?
+        /// Set if the image was left to containerd. chunkd knows such an image by nothing but this reference. A download
+        /// that outlives the pull can still add a layer to the report.
+        var handover: (name: String, pull: ExplainedPull)?
         var layers: [ExplainedPull] = []
     }
 
@@ -24,7 +25,7 @@ package final class PullReports: Sendable {
                 reports.lastIndex { $0.manifest == manifest }.map { reports.remove(at: $0) }
                 ?? Report(manifest: manifest)
             report.layers = report.layers.filter { $0.layer != pull.layer && $0.layer != nil } + [pull]
-            report.name = name
+            if let name { report.handover = (name, pull) }
             if reports.count >= Self.limit { reports.removeFirst() }
             reports.append(report)
         }
@@ -38,6 +39,21 @@ package final class PullReports: Sendable {
 
     /// By the image's canonical reference or its manifest's digest.
     package func leftToContainerd(_ subject: String) -> [ExplainedPull]? {
-        reports.withLock { $0.last { $0.name != nil && [$0.name, "\($0.manifest)"].contains(subject) }?.layers }
+        reports.withLock { reports in
+            for report in reports.reversed() {
+                guard let handover = report.handover, [handover.name, "\(report.manifest)"].contains(subject) else {
+                    continue
+                }
+                return report.layers.filter { $0.layer != nil } + [handover.pull]
+            }
+            return nil
+        }
+    }
+
+    /// chunkd is about to pull this image itself.
+    package func forgetHandover(of manifest: Digest) {
+        reports.withLock { reports in
+            if let index = reports.lastIndex(where: { $0.manifest == manifest }) { reports[index].handover = nil }
+        }
     }
 }

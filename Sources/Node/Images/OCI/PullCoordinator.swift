@@ -51,6 +51,8 @@ package final class PullCoordinator {
         if plan.method == .containerd {
             dependencies.reports.note(
                 ExplainedPull(layer: nil, method: "containerd", whyNotLazy: plan.reason), of: manifest, name: name)
+        } else {
+            dependencies.reports.forgetHandover(of: manifest)
         }
         dependencies.logger.info(
             "pull planned",
