@@ -30,7 +30,8 @@ enum MirrorReach {
             return DoctorCheck(
                 name: "offload", status: .warn,
                 found: "the agent cannot reach \(host) (\(failure.rawValue)), so containerd pulls from there by itself",
-                advice: "the agent has neither the node's CAs nor its proxy: see docs/install/mirror-only.md")
+                advice: "if containerd reaches it, give the agent the node's CAs, proxy or plainHTTP setting: "
+                    + "see docs/install/mirror-only.md")
         }
     }
 }

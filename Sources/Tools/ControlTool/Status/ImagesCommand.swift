@@ -107,7 +107,7 @@ enum ImagesText {
                 name(image.references), image.manifestDigest.short,
                 state(of: image) + (preheated.contains(image.manifestDigest) ? ", preheated" : ""),
                 Table.bytes(image.rawBytes),
-                Table.bytes(image.residentBytes), Table.percent(image.residentChunks, of: image.chunks),
+                Table.bytes(image.residentBytes), Table.percent(image.residentBytes, of: image.rawBytes),
             ]
         }
         return Table.render(

@@ -105,7 +105,7 @@ enum StatText {
         return [
             ("mirror: layers served", from.joined(separator: ", ")),
             ("mirror: served to peers", Table.bytes(stat.bytesToPeers)),
-            ("mirror: fallbacks to the registry", "\(stat.failures)"),
+            ("mirror: failed layer downloads", "\(stat.failures)"),
             ("mirror: on disk", "\(Table.bytes(stat.cacheBytes)) of \(Table.bytes(stat.quotaBytes))"),
         ]
     }
