@@ -136,7 +136,7 @@ struct HostileClientTests {
         guard case .reply(let errno, _, let message) = try client.ask(request, files) else {
             throw FixtureError("it was taken")
         }
-        #expect(errno == UInt32(ENOSPC) && message.contains("17825792 chunks"), "\(message)")
+        #expect(errno == UInt32(EFBIG) && message.contains("17825792 chunks"), "\(message)")
     }
 
     @Test func randomFramesAndDescriptorsHarmNobody() throws {
