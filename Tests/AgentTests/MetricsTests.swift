@@ -46,6 +46,7 @@ import Testing
         mirror.requests["blob", "ok"].increment()
         metrics.serving.lostConnections["peers", "displaced"].increment()
         metrics.mirror([.selfEvents: 3, .oldestBlockedMilliseconds: 1500])
+        BypassedPulls.declareMetric(in: metrics.registry, of: nil)
         return try PrometheusText(metrics.registry.exposition())
     }
 
