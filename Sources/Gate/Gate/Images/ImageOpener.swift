@@ -16,7 +16,7 @@ struct ImageOpener {
     let remover: ImageRemover
     let turn: ImageTurn
     let log: GateLog
-    var results: StepResults = StepResults()
+    var results = StepResults()
 
     /// Opens an image, and mounts it if `mount` is true. A missing image, or a damaged one that is not in use, is added
     /// from `files`. Without files the error is `.notFound`, and chunkd brings them.
@@ -77,7 +77,7 @@ struct ImageOpener {
     private func admit(_ new: [(key: ResidencyMap.Key, index: File)], of image: Digest) throws(StoreError) {
         let chunks: Int = try BlobTable.chunkCount(of: new.map(\.index))
         try blobs.requireRoom(blobs: new.count, chunks: chunks, besides: try store.imageCount())
-        let bytes: UInt64 = UInt64(chunks * BlobTable.indexEntrySize)
+        let bytes = UInt64(chunks * BlobTable.indexEntrySize)
         guard bytes > SlowStep.maxQuickBytes, !results.hasAddedBlobs else { return }
         throw StoreError(
             lacking: .read(image, bytes: bytes) { [store, blobs, turn] results in

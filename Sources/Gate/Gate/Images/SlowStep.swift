@@ -37,7 +37,7 @@ struct StepResults: Sendable {
     var isRepeated: Bool = false
     /// Nil unless the last step was a build.
     var built: BuiltBootstrap?
-    var digests: FileDigests = FileDigests()
+    var digests = FileDigests()
     /// The last tree that was read, with the digest of its bootstrap.
     var tree: (bootstrap: Digest, outcome: Result<BootstrapTree, SystemError>)?
     var hasAddedBlobs: Bool = false

@@ -62,7 +62,7 @@ enum MirrorCheck {
     static func advice(_ containerd: ContainerdConfiguration, toRead directory: String) -> String? {
         guard containerd.hasCRI else { return nil }
         if let step = missingStep(containerd, toRead: directory) { return "\(step.problem); \(step.remedy)" }
-        let root: NodeRoot = NodeRoot("/")
+        let root = NodeRoot("/")
         let read: [String] = containerd.hostsLookup.directories
         if read.contains(where: { (try? root.resolve($0) == root.resolve(directory)) == true }) { return nil }
         return read.first.map { "use --certs-dir \($0), its config_path" }
