@@ -36,7 +36,7 @@ import Testing
         if let file { try root.write("etc/containerd/config.toml", file) }
         var inspector = ContainerdInspector(root: root.path, hostsDirectory: hosts)
         let step: MissingStep? = try inspector.missingStep(runtime: "containerd://" + release)
-        // The metric that `helm test` reads has no more of the reason.
+        // The step is a metric's label and one line of `helm test`, so it stays short.
         #expect(step?.text.utf8.count ?? 0 <= 255)
         return step
     }
