@@ -196,6 +196,18 @@ def test_cache_whose_password_only_containerd_has(stack, start, kind):
     assert found == expected == ONLY_THE_CACHE, found
 
 
+def test_cold_cache_gets_no_head_for_a_layer(stack, start):
+    """Distribution's proxy downloads a whole layer to answer one. The registry is down, so each layer needs a check of access."""
+    case = Cached(stack, "header")
+    cluster = start({stack.enter_context(Registry()): "", case.public: case.hosts})
+    node = cluster.join(RelayNode)
+    image = case.public.push("app:cold", [layer(5)])
+    with case.public.down():
+        node.containerd.pull(image)
+    requests = {(method, headers["User-Agent"].split("/")[0]) for method, kind, headers in case.cache.requests if kind == "blobs"}
+    assert requests == {("GET", "chunkd")}, requests
+
+
 def with_parallel_ranges(text):
     """containerd 1.7 has none."""
     edited, count = re.subn(r"(concurrent_layer_fetch_buffer = )0", rf"\g<1>{2 * MEBIBYTE}", text)

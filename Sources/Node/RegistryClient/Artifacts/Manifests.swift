@@ -153,11 +153,23 @@ extension RegistryClient {
             guard let url = endpoint.url("\(repository)/blobs/\(digest)") else {
                 throw RegistryError(.configuration, "no URL for blob \(digest) of \(reference.name)")
             }
-            let call = RegistryCall(
-                method: .head, endpoint: endpoint, chain: RedirectPolicy(start: url, endpoint: endpoint.origin),
+            // A cold pull-through cache may download the whole blob to answer a HEAD, and then again for the GET.
+            var call = RegistryCall(
+                method: endpoint.isMirror ? .get : .head, endpoint: endpoint,
+                chain: RedirectPolicy(start: url, endpoint: endpoint.origin),
                 scopes: ["repository:\(repository):pull"], operation: .blob)
-            let head = try await document(call, attempts: attempts, limit: 0).result.head
-            guard let size = head.contentLength else {
+            if endpoint.isMirror { call.range = 0..<1 }
+            let result: CallResult = try await retrying(attempts: attempts) { [call] () throws(CallFailure) in
+                let sink = TransferSink(
+                    head: { .collect(limit: $0.status < 300 ? 1 : 16_384, truncating: true) }, body: { _ in .stop })
+                return try await perform(call, sink: sink)
+            }
+            let head: ResponseHead = result.result.head
+            guard head.status == 200 || endpoint.isMirror && head.status == 206 else { throw statusError(call, result) }
+            let reported: UInt64? =
+                head.status == 200
+                ? head.contentLength : head.first("Content-Range").flatMap { ContentRange($0)?.totalSize }
+            guard let size = reported else {
                 throw RegistryError(.unexpectedStatus, "\(endpoint.origin) does not report the size of blob \(digest)")
             }
             return size
