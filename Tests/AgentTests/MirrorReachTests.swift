@@ -19,4 +19,13 @@ import Testing
         let found: [String] = MirrorReach.checks(of: metrics.hosts).map(\.found)
         #expect(found.count == 1 && found[0].hasPrefix("the agent cannot reach blocked (connect_timeout)"))
     }
+
+    @Test func aHostThatHasDeniedEveryDownloadIsReported() {
+        let metrics = AgentMetrics()
+        for (host, result) in [("locked", "unauthorized"), ("challenging", "unauthorized"), ("challenging", "ok")] {
+            metrics.observe(.exchange(host: host, operation: .blob, result: result, bytes: 0, elapsed: .zero))
+        }
+        let found: [String] = MirrorReach.checks(of: metrics.hosts).map(\.found)
+        #expect(found.count == 1 && found[0].hasPrefix("locked has denied all"))
+    }
 }

@@ -21,10 +21,17 @@ enum MirrorReach {
         return registry
     }
 
-    /// A warning for each host that has failed and never responded. That includes token servers and blob stores, and
-    /// registries that no setting names.
+    /// A warning for each host that has failed and never responded, or has denied every download. That includes token
+    /// servers and blob stores, and registries that no setting names.
     static func checks(of hosts: [String: AgentMetrics.HostContact]) -> [DoctorCheck] {
         hosts.sorted { $0.key < $1.key }.compactMap { host, contact in
+            if contact.blobs.granted == 0, contact.blobs.denied > 0 {
+                return DoctorCheck(
+                    name: "offload", status: .warn,
+                    found: "\(host) has denied all of the agent's downloads, so those pulls use no peers",
+                    advice: "check that host's credentials in the node's hosts.toml or in the pods' imagePullSecrets: "
+                        + "see docs/use/mirror.md")
+            }
             guard contact.responses == 0, let failure = failures.first(where: { contact.failures[$0] != nil })
             else { return nil }
             return DoctorCheck(

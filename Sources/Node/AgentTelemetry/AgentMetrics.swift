@@ -192,6 +192,8 @@ package final class AgentMetrics: Sendable {
     package struct HostContact: Sendable {
         package var responses: UInt64 = 0
         package var failures: [TransferError.Code: UInt64] = [:]
+        /// The requests for blobs that it has served or redirected, and those that it has denied.
+        package var blobs: (granted: UInt64, denied: UInt64) = (0, 0)
     }
 
     private struct Seen {
@@ -286,6 +288,12 @@ package final class AgentMetrics: Sendable {
         case .exchange(let host, let operation, let result, _, _):
             registryRequests[host, operation.rawValue, result].increment()
             noteContact(with: host, failure: TransferError.Code(rawValue: result))
+            if operation == .blob || operation == .range {
+                seen.withLock { seen in
+                    if result == "ok" { seen.hosts[host]?.blobs.granted += 1 }
+                    if result == "unauthorized" { seen.hosts[host]?.blobs.denied += 1 }
+                }
+            }
         case .retry(let host, let reason, _): registryRetries[host, reason].increment()
         case .circuit(let host, let isOpen): if isOpen { noteFetchError("registry/\(host)", "circuit_open") }
         case .rangeIgnored(let host): noteFetchError("registry/\(host)", "range_ignored")
