@@ -191,6 +191,8 @@ import Testing
         }
         report.acceptsOpenPort = true
         #expect(!report.refusesPort && report.checks.allSatisfy { $0.status == .ok } && report.outcome == "done\n")
+        (report.acceptsOpenPort, report.wasUsed) = (false, false)
+        #expect(report.checks.map(\.name) == ["mirror port"])
     }
 
     @Test func anOpenPortGetsOnlyTheListedRegistries() throws {

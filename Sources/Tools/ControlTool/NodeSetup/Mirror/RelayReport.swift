@@ -28,7 +28,8 @@ struct RelayReport: Equatable {
     var skipped: [String] = []
 
     var checks: [DoctorCheck] {
-        var checks: [DoctorCheck] = [portCheck, useCheck]
+        // Without a hosts file no pull can arrive, and containerd's settings are not the cause.
+        var checks: [DoctorCheck] = refusesPort && !wasUsed && missingStep == nil ? [portCheck] : [portCheck, useCheck]
         if !agentResponds {
             checks.append(
                 DoctorCheck(
