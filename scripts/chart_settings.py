@@ -156,8 +156,8 @@ def key_schema(key: Json) -> Json:
         # A plain list may also be one text with commas.
         return {"type": ["array", "string"] if form == "list" else "array", "items": {"type": "string"}}
     if form in BEYOND:
-        # A bare 0 is a number in YAML.
-        return {"type": ["string", "integer"], "pattern": rule(key)["pattern"]}
+        # A bare 0 is a number in YAML. The templates check the form, because Helm would only print the pattern.
+        return {"type": ["string", "integer"]}
     if form == "path":
         return {"type": "string", "pattern": rule(key)["pattern"]}
     if form.startswith("host:port"):
@@ -189,6 +189,5 @@ def schema_text() -> str:
     values["chunkd"] = top
     # `--set preheat.images=null` empties the list.
     values["preheat"] = section({"images": {**images_schema(), "type": ["array", "null"]}})
-    size = key_schema({"key": "retain.size", "form": "size", "default": ""})
-    values["retain"]["properties"]["size"] = {**size, "maximum": 0, "minimum": 0}
+    values["retain"]["properties"]["size"] = key_schema({"key": "retain.size", "form": "size"})
     return json.dumps(schema, indent=2, ensure_ascii=False) + "\n"

@@ -187,7 +187,7 @@ def sources():
         expect(used, f"value {'.'.join(path)} is not used")
     for name, over in {
         "an unknown value": {"imag": {}}, "an unknown setting": {"chunkd": {"quota": {"highWatr": "1GiB"}}},
-        "a size without unit": {"chunkd": {"quota": {"highWater": "50"}}}, "a short lease": {"gate": {"leaseSeconds": 5}},
+        "a list for a size": {"chunkd": {"quota": {"highWater": ["50GiB"]}}}, "a short lease": {"gate": {"leaseSeconds": 5}},
         "a top directory": {"gate": {"hostDir": "/opt"}}, "root": {"agent": {"uid": 0}},
         "a relative kubelet directory": {"csi": {"kubeletDir": "kubelet"}},
         "a wait beyond the kubelet's timeout": {"csi": {"progressSeconds": 120}},

@@ -75,7 +75,10 @@ ACCEPTED = [
     "mirrorOnly=true,retain.size=0,chunkd.mirror.listen=0.0.0.0:1,chunkd.cluster.retain=2PiB," + VARIABLE.format("CLUSTER_RETAIN", "1Gi"),
 ]
 REFUSED = {
-    POOLS + "retain.size=50GB": "retain",
+    POOLS + "retain.size=50GB": "retain.size: expected a size such as",
+    "chunkd.quota.highWater=50": "quota.highWater: expected a size such as",
+    "retain.size=50": "retain.size: expected a size such as",
+    "chunkd.indexer.cacheSize=4GB": "indexer.cacheSize: expected a size such as",
     POOLS + "retain.size=2000TiB": "retain.size",
     POOLS + "chunkd.mirror.registries=\\,": "mirror.registries",
     "indexer.enabled=true,indexer.repository=indexes": "indexer.repository",
