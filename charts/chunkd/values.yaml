@@ -21,8 +21,8 @@ image:
 imagePullSecrets: []
 
 # -- Agent configuration; accepts every key in docs/reference/configuration.md. The chart adds the addresses, the
-# certificate files and the settings that `containerd` and `indexer` imply. Keys set here take precedence. Quote
-# `"off"`, which Helm otherwise reads as `false`.
+# certificate files and the settings that `containerd` and `indexer` imply. Keys set here take precedence, except
+# that mirror-only nodes always run the mirror on `mirror.port`. Quote `"off"`, which Helm otherwise reads as `false`.
 chunkd: {}
 #   quota: {highWater: 50GiB}
 #   registries:
