@@ -24,6 +24,28 @@ import Testing
         #expect(log.events(after: 99).events.count == 3, "chunkd was restarted since")
     }
 
+    @Test(arguments: [
+        (NodeEvent.Kind.peerJoined, NodeEvent.Kind.peerLeft, "a"), (.peerSuspected, .peerJoined, "a"),
+        (.gateConnected, .gateLost, "a"), (.mounted, .unmounted, "its digest"), (.mountFailed, .mounted, "a"),
+        (.certificateLoaded, .certificateRejected, "expired"),
+    ])
+    func theNewestEventIsThePresentState(kind: NodeEvent.Kind, opposite: NodeEvent.Kind, subject: String) {
+        let log = EventLog()
+        log.note(kind, "a")
+        log.note(opposite, subject)
+        for _ in 0..<2 { log.note(kind, "a") }
+        let events: [NodeEvent] = log.events(after: 0).events
+        #expect(events.map(\.kind) == [kind, opposite, kind] && events.map(\.count) == [1, 1, 2])
+    }
+
+    @Test func anotherPeersEventDoesNotPreventMerging() {
+        let log = EventLog()
+        log.note(.peerRefused, "a")
+        log.note(.peerJoined, "b")
+        log.note(.peerRefused, "a")
+        #expect(log.events(after: 0).events.map(\.count) == [2, 1])
+    }
+
     @Test func theSameAgainIsCountedAndNotKeptTwice() {
         let log = EventLog()
         log.note(.sourceFailed, "registry/r", "timeout")

@@ -39,6 +39,13 @@ import Testing
                 try await agent.service.retain(RetainRequest(reference: image)) { _ in }
             }
             #expect(explained?.code == .unsupported && retained?.code == .unsupported)
+            #expect(explained?.message == "this command is not available on a mirror-only node (mirror.only)")
+            #expect(try await agent.service.doctor().checks.contains { $0.found.contains("cluster.tagFallback") })
+            for _ in 0..<2 {
+                agent.metrics.observe(
+                    .exchange(host: "b.example", operation: .manifest, result: "status_5xx", bytes: 0, elapsed: .zero))
+            }
+            #expect(try await agent.service.stat().registryOutages?.map(\.host) == ["b.example"])
             for (result, warnings) in [("certificate", 1), ("unauthorized", 0)] {
                 agent.metrics.observe(
                     .exchange(host: "a.example", operation: .manifest, result: result, bytes: 0, elapsed: .zero))

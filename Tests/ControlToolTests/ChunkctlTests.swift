@@ -115,7 +115,17 @@ import Testing
 
     @Test func explainSaysWhoWouldBeAskedInWhichOrder() async throws {
         let agent = try await ScriptedAgent()
-        let run = try await ChunkctlRun.run("explain", "r.example/a:1", "--socket", agent.socket)
+        let brief = try await ChunkctlRun.run("explain", "r.example/a:1", "--socket", agent.socket)
+        #expect(
+            brief.output == """
+                This node has 25% of r.example/a:1.
+
+                LAYER         CACHED  SOURCE  WHY
+                \(ScriptedAgent.digest.short)     25%  b       has it
+
+                """)
+        let run = try await ChunkctlRun.run("explain", "--details", "r.example/a:1", "--socket", agent.socket)
+        #expect(run.output.hasPrefix(brief.output))
         #expect(run.status == 0)
         #expect(
             run.output.hasSuffix(

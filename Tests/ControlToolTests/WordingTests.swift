@@ -1,4 +1,6 @@
+import ChunkCore
 import ControlAPI
+import Integrity
 import TestSupport
 import Testing
 
@@ -19,6 +21,72 @@ import Testing
         for word in ["offload", "CHUNKS", "self events", "integrity gap", "defect"] { #expect(!text.contains(word)) }
         stat.integrity.selfEvents = 2
         #expect(StatText.text(stat).contains("2, which is a defect of chunkd"))
+    }
+
+    private func words(_ text: String) -> [String] {
+        text.split(separator: "\n").map { $0.split(separator: " ").joined(separator: " ") }
+    }
+
+    private var pull: RecentPull {
+        var pull = RecentPull(reference: "r/a:1", manifestDigest: SHA256.hash([]), method: .full, unixSeconds: 0)
+        (pull.seconds, pull.peerBytes, pull.originBytes) = (2.5, 3 << 20, 1 << 20)
+        return pull
+    }
+
+    @Test func statShowsOutagesStartsAndEverySource() {
+        var stat = StatReply()
+        stat.gateConnected = true
+        stat.registryOutages = [RegistryOutage(host: "r", cause: "it is silent", failures: 3, lastFailureSecondsAgo: 2)]
+        stat.errors = [ReasonCount(reason: "circuit_open", count: 1)]
+        stat.recentPulls = [pull]
+        stat.sources = [SourceStat(source: "peer", chunks: 1, bytes: 1 << 20, errors: 0)]
+        stat.traffic = stat.derivedTraffic
+        stat.traffic?.registryBytes = 2048
+        stat.scrub = ScrubStat(isRunning: false, checkedBytes: 0, damagedChunks: 0, repairedChunks: 0)
+        let text: String = StatText.text(stat)
+        let lines: [String] = words(text)
+        #expect(
+            lines.starts(with: [
+                "health: healthy; a registry is DOWN", "registry down: r: it is silent (3 failures, the last 2 s ago)",
+            ]))
+        #expect(lines.contains { $0.hasPrefix("r/a:1 1970") && $0.hasSuffix(" in full 2.5 s 75%") }, "\(text)")
+        #expect(lines.contains("registry 2 KiB - - -") && lines.contains("scrub: has not run yet"), "\(text)")
+        for word in ["circuit", "never needed"] { #expect(!text.contains(word)) }
+        var cluster = ClusterReply(node: "a")
+        cluster.registryOutages = stat.registryOutages
+        #expect(words(ClusterText.stat(cluster)).first == "health: 0 of 0 nodes healthy; a registry is DOWN")
+        stat.mirrorOnly = true
+        for word in ["scrub", "cache hits"] { #expect(!StatText.text(stat).contains(word)) }
+    }
+
+    @Test func explainPrintsTheVerdictAndOneRowPerLayer() {
+        let layers: [Digest] = [[0], [1], [2]].map { (bytes: [UInt8]) in SHA256.hash(bytes) }
+        var reply = ExplainReply(
+            subject: "r/a:1", kind: "image",
+            blobs: zip(layers, [4, 1, 4] as [UInt64]).map {
+                ExplainedBlob(blob: $0, chunks: 4, residentChunks: $1, sharing: "public", chunk: 0)
+            },
+            pull: [
+                ExplainedPull(layer: layers[1], method: "lazy"),
+                ExplainedPull(layer: layers[2], method: "download", whyNotLazy: "no_index"),
+            ])
+        reply.recentPull = pull
+        #expect(
+            words(ExplainText.text(reply, hasDetails: false)) == [
+                "r/a:1 was pulled partly in full (1 of 2 new layers), and was ready after 2.5 s.",
+                "Peers supplied 75% of the 4 MiB downloaded so far.", "LAYER PULLED CACHED WHY",
+                "\(layers[0].short) earlier 100%", "\(layers[1].short) lazily 25%",
+                "\(layers[2].short) in full 100% it had no lazy index",
+            ])
+    }
+
+    @Test func checksOfContainerdNameTheFileThatTheyRead() {
+        let containerd = ContainerdConfiguration(dump: "version = 3\n[plugins.'io.containerd.cri.v1.images']")
+        let check = DoctorCheck(name: "mirror", status: .ok, found: "found")
+        #expect(ContainerdCheck.naming(containerd, in: check).found.contains("/etc/containerd/config.toml"))
+        #expect(
+            MirrorCheck.use(of: "/d", by: containerd)
+                .hasPrefix("containerd does not read /d, according to /etc/containerd/config.toml: "))
     }
 
     @Test func codesBecomeWords() {

@@ -169,7 +169,7 @@ extension EndToEnd {
             #expect(try node.stat().images.first?.residentChunks == 0, "a mount fetches no data")
             try Command.run("find", mount, "-ls")
             #expect(try node.registryChunks() == 0, "metadata is local")
-            let explained = try node.control(["explain", source.reference])
+            let explained = try node.control(["explain", "--details", source.reference])
             #expect(explained.text.contains("\"/data/"), "no file is named: \(explained.text)\(explained.errors)")
             try source.compare(mount)
             try Self.expectProven(node)

@@ -154,12 +154,12 @@ import Testing
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             try await expectOnlyAPeerGives(image, to: nodes[1], registry)
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000 })
-            // A layer counts as image bytes, but not as chunks, and the doctor mentions the difference.
+            // A layer counts as image bytes, but not as chunks.
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].clusterMetrics.servedBytes.value == 1_000_000 })
             #expect(nodes[0].clusterMetrics.servedChunkBytes.value == 0)
             let peers = try #require(nodes[1].cluster?.peers())
             #expect(peers.peers.contains { $0.receivedBytes == 1_000_000 && $0.receivedChunkBytes == 0 })
-            #expect(ClusterDoctor.checks(peers, denied: nil).contains { $0.name == "peer bytes" && $0.status == .ok })
+            #expect(ClusterDoctor.checks(peers, denied: nil).map(\.name) == ["certificate", "peers"])
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
             let whole = try #require(nodes[0].images.first?.parts)
             let (supplier, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))

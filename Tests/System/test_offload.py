@@ -69,7 +69,11 @@ def test_new_node_takes_the_base_from_a_peer(fleet, registry, repository, discar
     first.containerd.pull(old)
     first.containerd.collect_garbage()
     assert (first.content / old.layers[0].digest.removeprefix("sha256:")).exists() != discards_layers
-    assert copies(registry, new, fleet.add(mirror_only=True)) < 0.05
+    second = fleet.add(mirror_only=True)
+    assert copies(registry, new, second) < 0.05
+    pull = second.request("/v1/stat")["recentPulls"][0]
+    assert (pull["reference"], pull["method"]) == (f"{registry.host}/{repository}", "mirror")
+    assert pull["peerBytes"] > 5 * pull["originBytes"] > 0
     pulled = [[f"{registry.host}/{name}"] for name in (repository, "unpacked/pause")]
     for view in ("images", "stat", "residency"):
         assert sorted(image["references"] for image in first.request(f"/v1/{view}")["images"]) == pulled, view

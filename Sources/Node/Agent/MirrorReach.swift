@@ -21,6 +21,16 @@ enum MirrorReach {
         return registry
     }
 
+    /// Without `cluster.tagFallback`, containerd asks no mirror-only agent for a tag, so its error cannot name the setting.
+    static func tagChecks(_ settings: AgentSettings) -> [DoctorCheck] {
+        guard settings.mirror.isOnly, settings.cluster.tagFallback == .zero else { return [] }
+        return [
+            DoctorCheck(
+                name: "tags", status: .ok,
+                found: "a pull by tag fails while its registry is down, since cluster.tagFallback is not set")
+        ]
+    }
+
     /// A warning for each host that has failed and never responded. That includes token servers and blob stores, and
     /// registries that no setting names.
     static func checks(of hosts: [String: AgentMetrics.HostContact]) -> [DoctorCheck] {

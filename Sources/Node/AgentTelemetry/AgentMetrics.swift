@@ -10,6 +10,7 @@ import Telemetry
 package final class AgentMetrics: Sendable {
     package let registry: MetricsRegistry
     package let events = EventLog()
+    package let pulls = PullHistory()
     let fetchedBytes: MetricFamily<Counter>
     /// Unlike those of `fetchedBytes`, its series exist from the start, so a rate includes a node's first download.
     package let downloadedBytes: MetricFamily<Counter>
@@ -200,6 +201,7 @@ package final class AgentMetrics: Sendable {
         /// Number of errors per source.
         var errors: [String: UInt64] = [:]
         var hosts: [String: HostContact] = [:]
+        var outages = OutageTable()
     }
     private let seen = Mutex(Seen())
     private let gateSeen = Mutex<[GateProtocol.Counter: UInt64]>([:])
@@ -268,6 +270,12 @@ package final class AgentMetrics: Sendable {
     /// By `HOST[:PORT]`.
     package var hosts: [String: HostContact] { seen.withLock { $0.hosts } }
 
+    /// Nil if there is none.
+    package var registryOutages: [RegistryOutage]? {
+        let outages: [RegistryOutage] = seen.withLock { $0.outages.outages(now: .now) }
+        return outages.isEmpty ? nil : outages
+    }
+
     /// - Parameter failure: nil if the host has responded.
     private func noteContact(with host: String, failure: TransferError.Code?) {
         seen.withLock { seen in
@@ -286,6 +294,7 @@ package final class AgentMetrics: Sendable {
         case .exchange(let host, let operation, let result, _, _):
             registryRequests[host, operation.rawValue, result].increment()
             noteContact(with: host, failure: TransferError.Code(rawValue: result))
+            seen.withLock { $0.outages.note(result, from: host, now: .now) }
         case .retry(let host, let reason, _): registryRetries[host, reason].increment()
         case .circuit(let host, let isOpen): if isOpen { noteFetchError("registry/\(host)", "circuit_open") }
         case .rangeIgnored(let host): noteFetchError("registry/\(host)", "range_ignored")

@@ -23,16 +23,19 @@ package final class EventLog: Sendable {
 
     private let state = Mutex(State())
 
-    /// Notes an event. Of repeated events with the same kind and subject, the last detail is kept.
+    /// Notes an event. Of repeated events with the same kind and subject, the last detail is kept. An event is not merged
+    /// into one that another has superseded, so the newest event always shows the present state.
     package func note(_ kind: NodeEvent.Kind, _ subject: String, _ detail: String = "", count: UInt64 = 1) {
         let (subject, detail) = (String(subject.prefix(Self.maxText)), String(detail.prefix(Self.maxText)))
         let (now, unix) = (Monotonic.now, WallClock.seconds)
         state.withLock { state in
             let recent = state.events.indices.suffix(Self.lookBack).last {
-                state.events[$0].kind == kind && state.events[$0].subject == subject
-                    && now.milliseconds(since: state.times[$0]) < Self.sameForMilliseconds
+                let earlier: NodeEvent = state.events[$0]
+                return earlier.kind == kind ? earlier.subject == subject : earlier.changesState(of: kind, subject)
             }
-            if let recent {
+            if let recent, state.events[recent].kind == kind,
+                now.milliseconds(since: state.times[recent]) < Self.sameForMilliseconds
+            {
                 state.events[recent].count += count
                 state.events[recent].detail = detail
                 return
@@ -57,5 +60,22 @@ package final class EventLog: Sendable {
             return EventsReply(
                 events: events, last: state.last, missed: events.first.map { $0.number - after - 1 } ?? 0)
         }
+    }
+}
+
+extension NodeEvent {
+    /// Kinds that report states of the same thing. They name it in different ways, such as by reference and by digest.
+    private static let states: [Set<Kind>] = [
+        [.mounted, .mountFailed, .unmounted, .imageRemoved], [.certificateLoaded, .certificateRejected],
+        [.gateConnected, .gateLost],
+    ]
+    private static let peerStates: Set<Kind> = [
+        .peerJoined, .peerSuspected, .peerDied, .peerLeft, .peerRefused, .peerQuarantined,
+    ]
+
+    /// Whether this event may concern the same state as one of another kind.
+    fileprivate func changesState(of other: Kind, _ otherSubject: String) -> Bool {
+        if Self.peerStates.isSuperset(of: [kind, other]) { return subject == otherSubject }
+        return Self.states.contains { $0.isSuperset(of: [kind, other]) }
     }
 }

@@ -211,6 +211,8 @@ package struct ClusterReply: Codable, Equatable, Sendable {
     package var history: [TrafficSample] = []
     package var images: [ClusterImage] = []
     package var preheat: [ClusterPreheat] = []
+    /// As in the `stat` of the node that asked the others.
+    package var registryOutages: [RegistryOutage]?
 
     package init(node: String) { self.node = node }
 }
@@ -237,6 +239,8 @@ package struct ResidencyReply: Codable, Equatable, Sendable {
     package var images: [ImageResidency]
     /// Nil if none is running.
     package var downloads: [DownloadStatus]?
+    /// As in `stat`.
+    package var recentPulls: [RecentPull]?
 
     package init(images: [ImageResidency]) { self.images = images }
 }

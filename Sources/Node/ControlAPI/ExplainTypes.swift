@@ -147,6 +147,8 @@ package struct ExplainReply: Codable, Equatable, Sendable {
     package var blobs: [ExplainedBlob]
     /// The layers that an image's pull added; nil unless it was among the last 256 since chunkd started.
     package var pull: [ExplainedPull]?
+    /// The time and the sources of that pull; nil unless `stat` lists it.
+    package var recentPull: RecentPull?
 
     package init(subject: String, kind: String, blobs: [ExplainedBlob], pull: [ExplainedPull]? = nil) {
         self.pull = pull

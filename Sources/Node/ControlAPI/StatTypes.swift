@@ -163,6 +163,10 @@ package struct StatReply: Codable, Equatable, Sendable {
     package var traffic: TrafficStat?
     /// Nil if none is running.
     package var downloads: [DownloadStatus]?
+    /// The last 64 pulls, the newest first. Nil if there was none.
+    package var recentPulls: [RecentPull]?
+    /// Sorted by host; nil if there is none. They are no `problems`, since any pod can name a registry that does not exist.
+    package var registryOutages: [RegistryOutage]?
 
     package init() {}
 }

@@ -100,6 +100,9 @@ extension MirrorService {
         if source.ignoresRanges, case let unasked = spool.table.bytesFromPeers, unasked < blob.size {
             dependencies.mirrorMetrics.bytes["registry"].increment(by: unasked)
             dependencies.metrics.downloadedBytes["registry"].increment(by: unasked)
+            if let image = request.image {
+                dependencies.metrics.pulls.count(unasked, isFromPeer: false, of: image.manifest)
+            }
         }
         dependencies.metrics.plainPullBytes.increment(by: blob.size)
         await dependencies.disk.run {
@@ -119,6 +122,12 @@ extension MirrorService {
         var fetcher = PieceFetcher(request.access.client, meter: dependencies.meter)
         // A config must not wait behind the pieces of other images.
         if request.blob.size <= LayerPieces.size { fetcher.priority = .onDemand }
+        // containerd also gets the config of an image that the snapshotter pulls.
+        if let image = request.image, image.layers.contains(where: { $0.digest == request.blob.digest }) {
+            let pulls: PullHistory = dependencies.metrics.pulls
+            pulls.beginInMirror(request.reference.name, image.manifest)
+            fetcher.alsoCount { pulls.count($0, isFromPeer: $1, of: image.manifest) }
+        }
         var source = PieceSource(
             origin: request.reference, fetcher: fetcher, peers: peers, engine: dependencies.engine, priority: .demand,
             stalls: StalledDownloads(), work: dependencies.disk)

@@ -98,15 +98,22 @@ def test_reason_of_containerd(scene):
     image = scene.image("unpacked/app", scene.layer())
     scene.nodes[0].containerd.pull(image)
     assert "snapshotter.unpacked" in scene.nodes[0].text("explain", image.reference)
+    pull = scene.nodes[0].control("stat")["recentPulls"][0]
+    equal((pull["reference"], pull["method"], pull["reason"]), (image.reference, "containerd", "excluded"))
 
 
 def test_lost_indexer(scene):
     first, second, _ = scene.nodes
     image = scene.image("private/kept", scene.layer(5 * MEBIBYTE), scene.layer())
-    scene.seed(first, image)
+    scene.run(first, image)
+    full = first.control("explain", image.reference)["recentPull"]
+    scene.seed(first, image, is_started=False)
     with without_indexer(scene):
         equal(scene.run(second, image), ["lazy", "lazy"])
     scene.check_not_downloaded(*image.layers, nodes=0)
+    lazy = second.control("explain", image.reference)["recentPull"]
+    equal((full["method"], full["peerBytes"], lazy["method"]), ("full", 0, "lazy"))
+    assert full["originBytes"] >= 5 * MEBIBYTE and lazy["peerBytes"] > lazy["originBytes"]
 
 
 def test_no_index(scene):
@@ -118,7 +125,7 @@ def test_no_index(scene):
         equal(scene.run(second, image), ["peers"] * 3)
         equal({layer["whyNotLazy"] for layer in second.pulled(image).values()}, {"index_unavailable"})
         assert "from peers' chunks" in second.text("explain", image.reference)
-        assert "a peer has its chunks" in second.text("explain", image.reference)
+        assert "a peer has its chunks" in second.text("explain", "--details", image.reference)
         scene.fleet.restart(second)
     first.await_attestations(image)
     equal(scene.run(third, image), ["lazy"] * 3)
@@ -179,7 +186,7 @@ def test_large_zstd(scene):
                 outage.enter_context(first.agent_stopped())
                 patch.setattr(scene.registry, "rate", MEBIBYTE)
             equal(second.pulled(image)[layer.diff_id]["method"], "lazy")
-            assert "it has a trusted index" in second.text("explain", image.reference)
+            assert "it has a trusted index" in second.text("explain", "--details", image.reference)
             assert not second.is_complete(image)
         with second.containerd.container(image) as container:
             scene.check_files(container.root, image)

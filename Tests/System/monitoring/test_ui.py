@@ -113,6 +113,7 @@ class PageTests(unittest.TestCase):
         set_preheat_list(json.dumps([image]))
         page.wait_for("#images tbody", "(100%)")
         self.assertEqual(page.each(".map .full", "e.getAttribute('d')"), absent)
+        page.wait_for("#starts", "containerd has pulled no image")
         page.wait_for("#reads", "No reader is waiting")
         page.wait_for("#waterfall", "Request to registry/")
         page.wait_for("#events", image)

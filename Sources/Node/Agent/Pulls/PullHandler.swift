@@ -81,6 +81,8 @@ final class PullHandler: Sendable {
             count(.undecided)
             throw error
         }
+        // A request for a chain restores the layers of an earlier pull.
+        if request.chain == nil { metrics.pulls.begin(reference.canonical, request.manifestDigest) }
         var kind: PullPlan.Failure.Kind = .unknown
         do {
             try await images.sync.waitUntilReadyToPull()
@@ -91,7 +93,7 @@ final class PullHandler: Sendable {
             facts.isNative = kind == .native
             await images.recordIndexes(of: manifest.digest)
             switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) {
-            case .full: break
+            case .full: noteReady(manifest, reference)
             case .lowerLayers: return Result(outcome: .mounted)
             case .left:
                 count(.pulling)
@@ -112,6 +114,14 @@ final class PullHandler: Sendable {
     }
 
     private func count(_ result: ContainerImageResult) { metrics.containerImages[result.rawValue].increment() }
+
+    private func noteReady(_ manifest: ResolvedManifest, _ reference: Reference) {
+        let whole: ExplainedPull? = images.dependencies.reports.layers(of: manifest)?.first {
+            $0.layer != nil && $0.method != "lazy"
+        }
+        metrics.pulls.finish(
+            reference.canonical, manifest.digest, as: whole == nil ? .lazy : .full, reason: whole?.whyNotLazy)
+    }
 
     private func mount(
         _ manifest: ResolvedManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
@@ -240,12 +250,15 @@ final class PullHandler: Sendable {
         let outcome: PullOutcome = PullPlan.outcome(after: failure)
         guard outcome == .leftToContainerd else {
             report(error, request, outcome)
+            metrics.pulls.abandon(reference.canonical, request.manifestDigest)
             return Result(outcome: outcome, error: ControlError.from(error))
         }
         var facts: PullPlan.Facts = PullPlan.Facts()
         facts.obstacle = "\(error)"
         let plan: PullPlan = (error as? LeftToContainerd)?.plan ?? PullPlan(facts)
         count(.oci)
+        metrics.pulls.finish(
+            reference.canonical, request.manifestDigest, as: .containerd, reason: HandoverReason(plan).rawValue)
         images.containers.log(plan, ImageResolver.canonical(reference), request.manifestDigest)
         return Result(
             outcome: outcome,

@@ -36,6 +36,7 @@ package final class AgentService: ControlService {
     private let node: ImageDependencies
     private let sync: GateSync
     private let pulls: PullSources
+    private let tagChecks: [DoctorCheck]
 
     init(
         images: ImageService, settings: AgentSettings, stores: [String], mirror: MirrorEndpoint?, scrubber: Scrubber?,
@@ -55,6 +56,7 @@ package final class AgentService: ControlService {
         puller = PullHandler(
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
             mirrored: mirrored, metrics: node.metrics, logger: node.logger)
+        tagChecks = MirrorReach.tagChecks(settings)
         legacyPulls = LegacyPullAdapter(puller)
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
@@ -192,12 +194,14 @@ package final class AgentService: ControlService {
     package func stat() async throws -> StatReply { await status.stat() }
     package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
         async let missing: [String: String] = services.missingAgents()
-        let reply: ClusterReply = try await answering { try await clusterStatus.survey(request) }
+        var reply: ClusterReply = try await answering { try await clusterStatus.survey(request) }
+        reply.registryOutages = node.metrics.registryOutages
         return reply.adding(missingAgents: await missing)
     }
     package func residency() async throws -> ResidencyReply {
         var reply: ResidencyReply = try await answering(maps.all)
         reply.downloads = status.images.downloads.all
+        reply.recentPulls = node.metrics.pulls.all
         return reply
     }
     package func doctor() async throws -> DoctorReply {
@@ -205,7 +209,7 @@ package final class AgentService: ControlService {
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
-        let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) : []
+        let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) + tagChecks : []
         let bypass: [DoctorCheck] = bypassedPulls.check.map { [$0] } ?? []
         return DoctorReply(checks: await installer + bypass + examiner.examine().checks + remote + hub + reach)
     }

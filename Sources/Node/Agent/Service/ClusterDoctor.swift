@@ -10,7 +10,6 @@ enum ClusterDoctor {
         var checks: [DoctorCheck] = [DoctorCheck(name: "certificate", status: .ok, found: "valid, for \(reply.node)")]
         if let denied { checks.append(DoctorCheck(name: "deny list", status: .ok, found: "loaded, names: \(denied)")) }
         checks.append(DoctorCheck(name: "peers", status: .ok, found: summary(reply.peers)))
-        if reply.peers.contains(where: hasOtherBytes) { checks.append(peerBytes) }
         let problems: [ClusterProblem] = reply.problems ?? []
         var seen: Set<String> = []
         // The first problem of a check is its worst.
@@ -40,16 +39,6 @@ enum ClusterDoctor {
         let found: String =
             areHoldersCertified ? "certified for private images" : "public images only: not certified with --holder"
         return DoctorCheck(name: "holder", status: .ok, found: found)
-    }
-
-    /// Release 0.1.0 counted only chunks under these names. It is no warning, since nothing on the node would clear one.
-    private static let peerBytes = DoctorCheck(
-        name: "peer bytes", status: .ok,
-        found:
-            "include whole blobs and metadata; chunkd_peer_sent_chunk_bytes_total does not (docs/install/upgrading.md)")
-
-    private static func hasOtherBytes(_ peer: PeerSummary) -> Bool {
-        peer.sentBytes != peer.sentChunkBytes ?? 0 || peer.receivedBytes != peer.receivedChunkBytes ?? 0
     }
 
     private static func summary(_ members: [PeerSummary]) -> String {

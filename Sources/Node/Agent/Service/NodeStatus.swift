@@ -125,6 +125,7 @@ final class NodeStatus: Sendable {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
         reply.downloads = images.downloads.all
+        (reply.recentPulls, reply.registryOutages) = (metrics.pulls.all, metrics.registryOutages)
         reply.problems = stat.derivedProblems + more + problems(preheat)
         return reply
     }

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkCore
 import Cluster
 import Concurrency
@@ -29,7 +30,9 @@ struct ReadDiagnostics {
         let image: ResolvedManifest? = try? await images.resolver.stored(subject)
         if image == nil, let pull = [subject, name].lazy.compactMap(images.dependencies.reports.leftToContainerd).first
         {
-            return ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
+            var reply = ExplainReply(subject: request.subject, kind: "image", blobs: [], pull: pull)
+            reply.recentPull = recentPull { $0.reference == name || "\($0.manifestDigest)" == subject }
+            return reply
         }
         // If the catalogue has lost the image's repository, only the reference has it.
         let (kind, targets) = try await images.queries.find(image == nil ? request.subject : subject)
@@ -53,9 +56,15 @@ struct ReadDiagnostics {
             blob.file = await images.queries.file(in: Int(clamping: blob.chunk), of: target.key)
             blobs.append(blob)
         }
-        return ExplainReply(
+        var reply = ExplainReply(
             subject: request.subject, kind: kind, blobs: blobs,
             pull: kind == "image" ? image.flatMap(images.dependencies.reports.layers(of:)) : nil)
+        if kind == "image" { reply.recentPull = recentPull { $0.manifestDigest == image?.digest } }
+        return reply
+    }
+
+    private func recentPull(where matches: (RecentPull) -> Bool) -> RecentPull? {
+        images.dependencies.metrics.pulls.all?.first { $0.method != .mirror && matches($0) }
     }
 
     func faults() async throws -> FaultsReply {

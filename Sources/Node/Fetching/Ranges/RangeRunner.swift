@@ -83,6 +83,8 @@ struct RangeRunner {
                 metrics.noteRange(
                     end.source, chunks: delivered, bytes: end.carried ?? bytes,
                     elapsed: .nanoseconds(Int64(Monotonic.now.nanoseconds - begin.nanoseconds)))
+                metrics.pulls.count(
+                    end.carried ?? bytes, isFromPeer: end.source == "peer", of: request.description.manifest)
                 results.post(.rangeEnded(id: request.plan.id, delivered: delivered, end))
             }
         }

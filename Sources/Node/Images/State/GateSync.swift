@@ -193,8 +193,9 @@ package final class GateSync {
     package func waitUntilSynced() async throws {
         guard !dependencies.gate.isAbsent else {
             throw ControlError(
-                .unsupported, "this node is only a mirror (mirror.only), and stores no images",
-                hint: "run this on a lazy node; chunkctl stat shows what the mirror has served")
+                .unsupported, "this command is not available on a mirror-only node (mirror.only)",
+                hint: "containerd stores and removes this node's images; chunkctl images lists those whose layers "
+                    + "the mirror has, and chunkctl stat shows the recent pulls")
         }
         let end = ContinuousClock.now + Self.syncTimeout
         while !isSynced || dependencies.gate.current == nil {

@@ -96,6 +96,9 @@ package struct LayerPuller: Sendable {
     package func source(_ origin: Reference, for manifest: ResolvedManifest?, peers: ClusterNode?) -> PieceSource {
         var fetcher: PieceFetcher = fetcher.acting(for: manifest?.request.requester)
         fetcher.silence?.endsRequests = manifest?.request.inheritedLayers != nil
+        if let image: Digest = manifest?.digest {
+            fetcher.alsoCount { [metrics] in metrics.pulls.count($0, isFromPeer: $1, of: image) }
+        }
         return PieceSource(
             origin: origin, fetcher: fetcher, peers: peers, engine: engine,
             priority: manifest?.request.priority ?? .demand,

@@ -29,7 +29,7 @@ package struct PieceFetcher: Sendable {
     private static let lastResortTimeout: Duration = .seconds(15)
 
     private let registry: RegistryClient
-    private let meter: DownloadMeter?
+    private var meter: DownloadMeter?
     private let pieceTimeout: Duration
     /// Nil unless the registry's silence is being watched.
     package var silence: SilenceWatch?
@@ -47,6 +47,15 @@ package struct PieceFetcher: Sendable {
         copy.silence = silence
         copy.priority = priority
         return copy
+    }
+
+    /// Has `count` called for the same bytes that the meter records.
+    package mutating func alsoCount(_ count: @escaping @Sendable (_ bytes: UInt64, _ isFromPeer: Bool) -> Void) {
+        guard let first: DownloadMeter = meter else { return }
+        meter = DownloadMeter(admit: first.admit) { bytes, registry, elapsed in
+            first.record(bytes, registry, elapsed)
+            count(bytes, registry == nil)
+        }
     }
 
     /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.

@@ -6,6 +6,8 @@ import TOMLReading
 package struct ContainerdConfiguration {
     private let tree: TOML
     private let release: ContainerdRelease?
+    /// Where the settings come from, for people: usually the path of a file.
+    var origin: String = ContainerdFiles.mainPath
 
     /// TOMLKit never frees a document, and `chunkctl serve-node` reads the same one for every check.
     private static let last = Mutex((dump: "", tree: TOML.table([:])))

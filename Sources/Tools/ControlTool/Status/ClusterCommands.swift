@@ -4,47 +4,101 @@ import ControlAPI
 
 struct ExplainCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "explain", abstract: "Show where chunks would come from, and why.",
+        commandName: "explain", abstract: "Show how an image was pulled, and where its data comes from.",
         discussion: """
             EXAMPLES:
               chunkctl explain registry.example/models/llama:1
+              chunkctl explain --details registry.example/models/llama:1
               chunkctl explain sha256:5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03
               chunkctl explain -o json registry.example/models/llama:1 | jq '.blobs[].sources'
 
             Takes an image by reference, by digest or by the image ID that kubectl shows for a pod, or a blob or chunk by
-            digest. For an image or blob, it explains the first chunk that is not cached. For a recent pull, it also says
-            why a layer was not lazy or not shared. No peer is contacted, and the registry only for an unknown image index.
+            digest. It prints a summary and one row per layer. For a recent pull, the row says why the layer was not lazy or
+            not shared. No peer is contacted, and the registry only for an unknown image index.
             """)
 
     @Argument(help: "Image, or digest of an image, blob or chunk.", completion: .images)
     var subject: String
 
+    @Flag(help: "Also show each layer's planned routes, its peers, and the sources of its first missing chunk.")
+    var details: Bool = false
+
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let reply = try await common.client().explain(ExplainRequest(subject: subject))
-        try Console.show(reply, as: common.output) { ExplainText.text(reply) }
+        try Console.show(reply, as: common.output) { ExplainText.text(reply, hasDetails: details) }
     }
 }
 
 /// The output of `chunkctl explain` for people.
 enum ExplainText {
-    static func text(_ reply: ExplainReply) -> String {
-        ([reply.pull.map(pull), reply.pull.flatMap(routes)].compactMap(\.self) + reply.blobs.map(blob)).joined(
-            separator: "\n\n")
+    static func text(_ reply: ExplainReply, hasDetails: Bool) -> String {
+        var parts: [String] = [verdict(reply).map(Table.plain).joined(separator: "\n")]
+        if let table = reply.pull.map({ pulled($0, reply.blobs) }) ?? cached(reply) { parts.append(table) }
+        if hasDetails { parts += [reply.pull.flatMap(routes)].compactMap(\.self) + reply.blobs.map(blob) }
+        return parts.joined(separator: "\n\n")
     }
 
-    private static func pull(_ layers: [ExplainedPull]) -> String {
-        let rows: [[String]] = layers.map { layer in
+    /// One sentence per line.
+    private static func verdict(_ reply: ExplainReply) -> [String] {
+        let name: String = ImagesText.abbreviated(reply.subject)
+        if reply.kind == "chunk", let source: ExplainedSource = reply.blobs.first?.sources.first {
+            return ["A read of this chunk would be served by \(source.source)."]
+        }
+        var lines: [String] = []
+        if let how: String = method(reply) {
+            let seconds: Double? = reply.recentPull.flatMap { $0.method == .containerd ? nil : $0.seconds }
+            lines.append(
+                "\(name) was pulled \(how)\(seconds.map { ", and was ready after \(Table.seconds($0))" } ?? "").")
+        } else {
+            let share: String = Table.percent(
+                reply.blobs.reduce(0) { $0 &+ $1.residentChunks }, of: reply.blobs.reduce(0) { $0 &+ $1.chunks })
+            lines.append("This node has \(share) of \(name).")
+        }
+        if let pull: RecentPull = reply.recentPull, pull.downloadedBytes > 0 {
+            let share: String = Table.percent(pull.peerBytes, of: pull.downloadedBytes)
+            lines.append("Peers supplied \(share) of the \(Table.bytes(pull.downloadedBytes)) downloaded so far.")
+        }
+        return lines
+    }
+
+    /// Nil if no pull of the image is remembered.
+    private static func method(_ reply: ExplainReply) -> String? {
+        guard let layers: [ExplainedPull] = reply.pull else {
+            return reply.recentPull?.method == .lazy ? "lazily" : nil
+        }
+        if layers.contains(where: { $0.method == "containerd" }) { return "by containerd" }
+        let lazy: Int = layers.count { $0.method == "lazy" }
+        if lazy == layers.count { return "lazily" }
+        return lazy == 0 ? "in full" : "partly in full (\(layers.count - lazy) of \(layers.count) new layers)"
+    }
+
+    /// The layers that the pull found on the node, and then those that it added.
+    private static func pulled(_ layers: [ExplainedPull], _ blobs: [ExplainedBlob]) -> String {
+        let earlier: [[String]] = blobs.filter { blob in !layers.contains { $0.layer == blob.blob } }.map {
+            [$0.blob.short, "earlier", share(of: $0)]
+        }
+        let added: [[String]] = layers.map { layer in
             let reasons: [String] = [layer.whyNotLazy.map(whyNotLazy), layer.whyNotShared.map(whyNotShared)]
                 .compactMap(\.self)
             let method: String =
                 ["peers": "in full, from peers' chunks", "download": "in full", "containerd": "by containerd"][
                     layer.method] ?? "lazily"
-            return [layer.layer?.short ?? "all", method, reasons.joined(separator: "; ")]
+            let cached: String = blobs.first { $0.blob == layer.layer }.map(share) ?? "-"
+            return [layer.layer?.short ?? "all", method, cached, reasons.joined(separator: "; ")]
         }
-        return Table.render(header: ["LAYER", "PULLED", "WHY"], rows: rows, right: [])
+        return Table.render(header: ["LAYER", "PULLED", "CACHED", "WHY"], rows: earlier + added, right: [2])
     }
+
+    private static func cached(_ reply: ExplainReply) -> String? {
+        let rows: [[String]] = reply.blobs.map {
+            [$0.blob.short, share(of: $0), $0.sources.first?.source ?? "-", $0.sources.first?.why ?? ""]
+        }
+        return rows.isEmpty ? nil : Table.render(header: ["LAYER", "CACHED", "SOURCE", "WHY"], rows: rows, right: [1])
+    }
+
+    private static func share(of blob: ExplainedBlob) -> String { Table.percent(blob.residentChunks, of: blob.chunks) }
 
     private static func routes(_ layers: [ExplainedPull]) -> String? {
         var rows: [[String]] = []

@@ -24,12 +24,14 @@ enum ClusterText {
         }
         rows.append(["total", "", ""] + cells(reply.totals))
         let header: [String] = [
-            "NODE", "ZONE", "VERSION", "REGISTRY", "PEERS", "NEVER NEEDED", "BLOCKED", "ERRORS", "CACHE", "FREE",
+            "NODE", "ZONE", "VERSION", "REGISTRY", "PEERS", "BLOCKED", "ERRORS", "CACHE", "FREE",
             "HEALTH",
         ]
         var parts: [String] = [
-            Table.pairs([("health", health)] + StatText.savings(reply.totals.traffic)),
-            Table.render(header: header, rows: rows, right: Set(3...9)),
+            Table.pairs(
+                [("health", health + StatText.caveat(reply.registryOutages))] + StatText.outages(reply.registryOutages)
+                    + StatText.savings(reply.totals.traffic)),
+            Table.render(header: header, rows: rows, right: Set(3...8)),
         ]
         if let table = installers(reply) { parts.append(table) }
         if let table = zones(reply.zones ?? []) { parts.append(table) }
@@ -78,7 +80,7 @@ enum ClusterText {
     private static func cells(_ counters: ClusterCounters) -> [String] {
         [
             Table.bytes(counters.traffic.registryBytes), Table.bytes(counters.traffic.peerBytes),
-            Table.bytes(counters.traffic.neverNeededBytes), "\(counters.blockedReaders)",
+            "\(counters.blockedReaders)",
             "\(counters.fetchErrors &+ counters.failedReads)", Table.bytes(counters.cacheBytes),
             Table.bytes(counters.freeBytes),
         ]

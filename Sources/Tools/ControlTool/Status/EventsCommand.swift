@@ -12,8 +12,8 @@ struct EventsCommand: AsyncParsableCommand {
               chunkctl events --follow
               chunkctl events -o json | jq -r '.events[] | select(.kind == "peerQuarantined") | .subject'
 
-            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (COUNT).
-            With --follow and -o json each event is one line.
+            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (COUNT),
+            unless the state changed between them. With --follow and -o json each event is one line.
             """)
 
     @Flag(name: [.customShort("f"), .long], help: "Keep printing new events until interrupted.")
@@ -51,7 +51,7 @@ enum EventsText {
     static func text(_ reply: EventsReply) -> String {
         guard !reply.events.isEmpty else { return "nothing has happened since chunkd started" }
         let rows = reply.events.map {
-            [time($0), Wording.words($0.kind.rawValue), "\($0.count)", ImagesText.abbreviated($0.subject), $0.detail]
+            [time($0), Wording.words($0.kind.rawValue), "\($0.count)", ImagesText.abbreviated($0.subject), detail($0)]
         }
         return Table.render(header: ["TIME", "EVENT", "COUNT", "SUBJECT", "DETAIL"], rows: rows, right: [2])
     }
@@ -60,7 +60,11 @@ enum EventsText {
         let times = event.count > 1 ? " (\(event.count) times)" : ""
         let subject = ImagesText.abbreviated(event.subject)
         return "\(time(event)) \(Wording.words(event.kind.rawValue))\(times): \(subject)"
-            + (event.detail.isEmpty ? "" : ": \(event.detail)")
+            + (event.detail.isEmpty ? "" : ": \(detail(event))")
+    }
+
+    private static func detail(_ event: NodeEvent) -> String {
+        event.kind == .sourceFailed ? Wording.words(event.detail) : event.detail
     }
 
     private static func time(_ event: NodeEvent) -> String { UTCTime.text(unixSeconds: event.unixSeconds) }

@@ -2,6 +2,7 @@ import ArgumentParser
 import ChunkCore
 import ControlAPI
 import Glibc
+import LinuxSystem
 import Settings
 
 struct StatCommand: AsyncParsableCommand {
@@ -52,25 +53,19 @@ struct StatCommand: AsyncParsableCommand {
 
 /// The output of `chunkctl stat` for people.
 enum StatText {
+    /// Limit of pulls in the table of starts.
+    private static let maxStarts: Int = 5
+
     static func text(_ stat: StatReply) -> String {
-        var parts = [Table.pairs(lead(stat)), Table.pairs(summary(stat))]
-        if !stat.sources.isEmpty {
-            let rows = stat.sources.map { source in
-                [
-                    source.source, Table.bytes(source.bytes), "\(source.errors)",
-                    source.p50Seconds.map(Table.seconds) ?? "-", source.p99Seconds.map(Table.seconds) ?? "-",
-                ]
-            }
-            parts.append(
-                Table.render(header: ["SOURCE", "BYTES", "ERRORS", "P50", "P99"], rows: rows, right: [1, 2, 3, 4]))
-        }
+        var parts: [String] = [Table.pairs(lead(stat)), starts(stat.recentPulls ?? []), Table.pairs(summary(stat))]
+            .compactMap(\.self)
+        if let table = sources(stat) { parts.append(table) }
         if let mirror = stat.mirror { parts.append(Table.pairs(self.mirror(mirror))) }
         if !stat.images.isEmpty { parts.append(ImagesText.table(stat.images)) }
         parts += DownloadsText.parts(stat.downloads)
         if !stat.errors.isEmpty {
-            parts.append(
-                Table.render(
-                    header: ["ERROR", "COUNT"], rows: stat.errors.map { [$0.reason, "\($0.count)"] }, right: [1]))
+            let rows = stat.errors.map { [Wording.words($0.reason), "\($0.count)"] }
+            parts.append(Table.render(header: ["ERROR", "COUNT"], rows: rows, right: [1]))
         }
         if !stat.integrity.quarantined.isEmpty {
             let rows = stat.integrity.quarantined.map { [$0.kind, $0.name, $0.reason] }
@@ -81,8 +76,60 @@ enum StatText {
 
     private static func lead(_ stat: StatReply) -> [(String, String)] {
         let problems: [(String, String)] = (stat.problems ?? stat.derivedProblems).map { ("problem", $0.message) }
-        let health: (String, String) = ("health", problems.isEmpty ? "healthy" : "UNHEALTHY")
-        return [health] + problems + savings(stat.traffic ?? stat.derivedTraffic)
+        let health: String = (problems.isEmpty ? "healthy" : "UNHEALTHY") + caveat(stat.registryOutages)
+        return [("health", health)] + problems + outages(stat.registryOutages)
+            + savings(stat.traffic ?? stat.derivedTraffic)
+    }
+
+    /// What follows the verdict on health.
+    static func caveat(_ outages: [RegistryOutage]?) -> String {
+        guard let count: Int = outages?.count else { return "" }
+        return count == 1 ? "; a registry is DOWN" : "; \(count) registries are DOWN"
+    }
+
+    static func outages(_ outages: [RegistryOutage]?) -> [(String, String)] {
+        guard let outages else { return [] }
+        let rows: [(String, String)] = outages.map { outage in
+            let last: String = Table.seconds(outage.lastFailureSecondsAgo)
+            return (
+                "registry down", "\(outage.host): \(outage.cause) (\(outage.failures) failures, the last \(last) ago)"
+            )
+        }
+        return rows + [("hint", "pulls by tag need the registry unless cluster.tagFallback is set")]
+    }
+
+    private static func starts(_ pulls: [RecentPull]) -> String? {
+        let rows: [[String]] = pulls.prefix(maxStarts).map { pull in
+            [
+                ImagesText.name([pull.reference]), UTCTime.text(unixSeconds: pull.unixSeconds),
+                Wording.pull(pull.method),
+                pull.seconds.map(Table.seconds) ?? "-",
+                pull.downloadedBytes == 0 ? "-" : Table.percent(pull.peerBytes, of: pull.downloadedBytes),
+            ]
+        }
+        let header: [String] = ["RECENT START", "TIME", "PULLED", "TOOK", "FROM PEERS"]
+        return rows.isEmpty ? nil : Table.render(header: header, rows: rows, right: [3, 4])
+    }
+
+    /// `sources` lacks metadata and the mirror's downloads. They get rows of their own, so that the table adds up.
+    private static func sources(_ stat: StatReply) -> String? {
+        let traffic: TrafficStat = stat.traffic ?? stat.derivedTraffic
+        guard !stat.sources.isEmpty || traffic.downloadedBytes > 0 else { return nil }
+        var rows: [[String]] = stat.sources.map { source in
+            [
+                source.source, Table.bytes(source.bytes), "\(source.errors)",
+                source.p50Seconds.map(Table.seconds) ?? "-", source.p99Seconds.map(Table.seconds) ?? "-",
+            ]
+        }
+        for (kind, total) in [("peer", traffic.peerBytes), ("registry", traffic.registryBytes)] {
+            let listed: [SourceStat] = stat.sources.filter { $0.source.hasPrefix(kind) }
+            let rest: UInt64 = total - min(total, listed.reduce(0) { $0 &+ $1.bytes })
+            guard rest > 0 || listed.isEmpty && kind == "registry" else { continue }
+            rows.append([listed.isEmpty ? kind : "\(kind) (metadata and mirror)", Table.bytes(rest), "-", "-", "-"])
+        }
+        return Table.render(
+            header: ["SOURCE", "BYTES", "ERRORS", "P50", "P99"], rows: rows.sorted { $0[0] < $1[0] },
+            right: [1, 2, 3, 4])
     }
 
     static func savings(_ traffic: TrafficStat) -> [(String, String)] {
@@ -93,7 +140,7 @@ enum StatText {
             ("from registries", Table.bytes(traffic.registryBytes)),
         ]
         if traffic.storeBytes > 0 { rows.append(("from buckets", Table.bytes(traffic.storeBytes))) }
-        return rows + [("never needed", Table.bytes(traffic.neverNeededBytes))]
+        return rows
     }
 
     private static func mirror(_ stat: MirrorStat) -> [(String, String)] {
@@ -114,9 +161,12 @@ enum StatText {
         let found =
             Table.bytes(stat.checkedBytes) + " hashed"
             + (stat.damagedChunks == 0 ? "" : ", \(stat.damagedChunks) chunks damaged, \(stat.repairedChunks) replaced")
-        let last =
-            stat.lastPassSecondsAgo.map { "last pass finished \(Table.seconds($0)) ago" } ?? "no pass has finished"
-        return stat.isRunning ? "running, \(found); \(last)" : "\(last): \(found)"
+        let last: String? = stat.lastPassSecondsAgo.map { "last pass finished \(Table.seconds($0)) ago" }
+        if stat.isRunning {
+            return "running\(stat.checkedBytes == 0 ? "" : ", " + found)\(last.map { "; " + $0 } ?? "")"
+        }
+        guard let last else { return "has not run yet" }
+        return "\(last): \(stat.checkedBytes == 0 ? "nothing was cached" : found)"
     }
 
     private static func summary(_ stat: StatReply) -> [(String, String)] {
@@ -150,6 +200,8 @@ enum StatText {
             ("scrub", stat.scrub.map(scrub) ?? "off"),
             ("tainted mounts", harm.integrityGap ? "YES" : "none" + earlier),
         ]
+        // The other rows count what chunkgate does.
+        if stat.mirrorOnly == true { return rows.filter { ["uptime", "chunkgate", "cache", "memory"].contains($0.0) } }
         guard harm.selfEvents > 0 else { return rows }
         return rows + [("internal errors", "\(harm.selfEvents), which is a defect of chunkd: see chunkctl doctor")]
     }

@@ -1,3 +1,5 @@
+import ControlAPI
+
 /// Words for the codes of the control API. The codes are released and stay as they are in JSON. The web page has the
 /// same words in format.js.
 enum Wording {
@@ -10,6 +12,8 @@ enum Wording {
         // Health problems
         "integrity_gap": "mounts tainted", "gate_unavailable": "chunkgate disconnected",
         "image_stranded": "image cannot be completed",
+        // Errors of sources
+        "circuit_open": "registry skipped after repeated failures",
         // Steps of a blocked read
         "describing": "loading metadata", "locating": "finding peers", "backingOff": "waiting to retry",
         "makingRoom": "freeing disk space",
@@ -18,6 +22,17 @@ enum Wording {
     /// Turns a code such as `peerJoined` or `disk_low` into words.
     static func words(_ code: String) -> String {
         phrases[code] ?? code.map { $0 == "_" ? " " : $0.isUppercase ? " " + $0.lowercased() : String($0) }.joined()
+    }
+
+    /// How an image was pulled.
+    static func pull(_ method: RecentPull.Method) -> String {
+        switch method {
+        case .lazy: "lazily"
+        case .full: "in full"
+        case .containerd: "by containerd"
+        case .mirror: "through the mirror"
+        case .other: "-"
+        }
     }
 
     /// The value of `gate.engine` that selects the engine which the control API reports.

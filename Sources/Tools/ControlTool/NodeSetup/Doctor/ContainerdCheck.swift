@@ -19,6 +19,7 @@ package enum ContainerdCheck {
                 containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
             let checks: [DoctorCheck] = [snapshotter, MirrorCheck.run(containerd, settings)].compactMap { $0 }
+                .map { naming(containerd, in: $0) }
             guard snapshotter?.status ?? .ok != .ok, Directory.exists(Paths.unit(Units.settler)) else { return checks }
             // The installer refuses a configuration to which chunkd was added by hand.
             let advice: String = "the chart configures it: see the check `installer`"
@@ -36,8 +37,21 @@ package enum ContainerdCheck {
         guard Program.find("containerd") != nil || Directory.exists(derived) else { return nil }
         let version: [UInt8] =
             (try? SupportCapture.program("containerd", ["--version"], limit: 256, seconds: 5).bytes) ?? []
-        return ContainerdConfiguration(
+        var configuration = ContainerdConfiguration(
             dump: String(decoding: try dump(), as: UTF8.self), version: String(decoding: version, as: UTF8.self))
+        if Directory.exists(derived) {
+            configuration.origin = derived
+        } else if !Directory.exists(ContainerdFiles.mainPath) {
+            configuration.origin = "containerd's defaults, since \(ContainerdFiles.mainPath) does not exist"
+        }
+        return configuration
+    }
+
+    /// Says which file the check has read, since containerd may have been started with another.
+    static func naming(_ containerd: ContainerdConfiguration, in check: DoctorCheck) -> DoctorCheck {
+        DoctorCheck(
+            name: check.name, status: check.status, found: "\(check.found) (according to \(containerd.origin))",
+            advice: check.advice)
     }
 
     /// The configuration that the chart starts containerd with, if it does; otherwise the node's own.

@@ -50,12 +50,19 @@ enum MirrorCheck {
             advice: "stop it, or change mirror.listen; it may have received the credentials of pulls")
     }
 
-    /// Warns on standard error if this host's containerd does not read `directory`.
-    static func warnIfUnread(_ directory: String) {
-        guard let containerd: ContainerdConfiguration = try? ContainerdCheck.configuration(),
-            let advice: String = advice(containerd, toRead: directory)
+    /// Says on standard error whether this host's containerd reads `directory`, and which file shows that.
+    /// - Parameter isQuiet: whether to say nothing if it does.
+    static func reportUse(of directory: String, isQuiet: Bool) {
+        guard let containerd: ContainerdConfiguration = try? ContainerdCheck.configuration(), containerd.hasCRI,
+            !isQuiet || advice(containerd, toRead: directory) != nil
         else { return }
-        Console.note("chunkctl: containerd does not read \(directory): \(advice)")
+        Console.note("chunkctl: " + use(of: directory, by: containerd))
+    }
+
+    static func use(of directory: String, by containerd: ContainerdConfiguration) -> String {
+        let place: String = "\(directory), according to \(containerd.origin)"
+        return advice(containerd, toRead: directory).map { "containerd does not read \(place): \($0)" }
+            ?? "containerd reads \(place)"
     }
 
     /// Nil if containerd reads the directory, or has no CRI.

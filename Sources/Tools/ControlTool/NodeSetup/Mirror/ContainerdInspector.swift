@@ -42,12 +42,14 @@ struct ContainerdInspector {
             return lookup.missingStep(toRead: hostsDirectory, at: files.registryPlace)
         }
         let ours: String = try node.resolve(hostsDirectory)
-        return try lookup.directories.contains { try node.resolve($0) == ours } ? nil : otherDirectory(first)
+        return try lookup.directories.contains { try node.resolve($0) == ours }
+            ? nil : otherDirectory(first, evidence: ", according to \(ContainerdFiles.mainPath)")
     }
 
-    private func otherDirectory(_ path: String) -> MissingStep {
+    private func otherDirectory(_ path: String, evidence: String = "") -> MissingStep {
         MissingStep(
-            problem: "containerd does not read \(hostsDirectory)", remedy: "set the chart's mirror.hostsDir to \(path)")
+            problem: "containerd does not read \(hostsDirectory)\(evidence)",
+            remedy: "set the chart's mirror.hostsDir to \(path)")
     }
 
     /// Breadth first, as containerd's `LoadConfig`.

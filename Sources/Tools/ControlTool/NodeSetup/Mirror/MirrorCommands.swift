@@ -145,7 +145,7 @@ struct InstallMirrorCommand: AsyncParsableCommand {
             hosts.append(try install(file))
         }
         try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
-        if !hosts.isEmpty { MirrorCheck.warnIfUnread(mirror.certsDir) }
+        if !hosts.isEmpty { MirrorCheck.reportUse(of: mirror.certsDir, isQuiet: common.output == .json) }
         if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 
@@ -237,7 +237,7 @@ struct MirrorStatusCommand: AsyncParsableCommand {
             return MirrorHost(registry: registry, state: state, file: directory.file(registry))
         }
         try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
-        if !hosts.isEmpty { MirrorCheck.warnIfUnread(mirror.certsDir) }
+        if !hosts.isEmpty { MirrorCheck.reportUse(of: mirror.certsDir, isQuiet: common.output == .json) }
         if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 }

@@ -1,7 +1,7 @@
 // Polls chunkctl and passes each response to the sections that show it.
 import { badge, find, html, render } from "./dom.js";
 import { showDownloads, showImages, showResidency } from "./images.js";
-import { showNodes, showOverview } from "./nodes.js";
+import { showNodes, showOverview, showStarts } from "./nodes.js";
 import { showBlocked, showEvents, showMisses } from "./reads.js";
 import { showHistory, showZones } from "./traffic.js";
 
@@ -81,7 +81,7 @@ addEventListener("keydown", (event) => {
 setTheme(localStorage.getItem("theme") ?? "system");
 takeToken();
 poll("cluster", 3000, showOverview, showZones, showHistory, showImages, showNodes);
-poll("residency", 1000, showResidency, showDownloads);
+poll("residency", 1000, showResidency, showDownloads, showStarts);
 poll("faults", 1000, showBlocked);
 poll("spans", 3000, showMisses);
 poll("events", 3000, showEvents);

@@ -19,6 +19,7 @@ const PHRASES = new Map(Object.entries({
   integrity_gap: "mounts tainted",
   gate_unavailable: "chunkgate disconnected",
   image_stranded: "image cannot be completed",
+  circuit_open: "registry skipped after repeated failures",
   describing: "loading metadata",
   locating: "finding peers",
   backingOff: "waiting to retry",
@@ -27,6 +28,10 @@ const PHRASES = new Map(Object.entries({
 
 /** Turns an identifier such as `peerJoined` or `older_version` into words. */
 export const words = (code) => PHRASES.get(code) ?? code.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
+
+/** How an image was pulled. */
+export const pulled = (method) =>
+  ({ lazy: "lazily", full: "in full", containerd: "by containerd", mirror: "through the mirror" })[method] ?? "–";
 
 export const isPinnedModel = (reference) => reference.startsWith("hf://") && reference.includes("@sha256:");
 

@@ -1,7 +1,13 @@
-// The cluster's totals, and a row for each node.
-import { PagedTable, badge, compare, details, find, html, note, render } from "./dom.js";
-import { bytes, count, number, percent, words } from "./format.js";
+// The cluster's totals, this node's recent starts, and a row for each node.
+import { PagedTable, badge, compare, details, empty, find, html, note, render, table } from "./dom.js";
+import { bytes, count, number, percent, pulled, seconds, shortReference, time, words } from "./format.js";
 import { downloaded } from "./traffic.js";
+
+const MAX_STARTS = 10;
+
+/** This node's latest pulls, the newest first. */
+let starts = [];
+let lastCluster;
 
 function verdict({ nodes, unanswered }) {
   const total = nodes.length + unanswered.length;
@@ -11,6 +17,8 @@ function verdict({ nodes, unanswered }) {
 }
 
 export function showOverview(cluster) {
+  lastCluster = cluster;
+  const lastStart = starts.find((pull) => pull.seconds !== undefined);
   const { traffic, blockedReaders, failedReads, cacheBytes, freeBytes } = cluster.totals;
   const missing = cluster.unanswered.length;
   const age = cluster.ageSeconds >= 5 ? `, ${Math.round(cluster.ageSeconds)} s ago` : "";
@@ -20,16 +28,30 @@ export function showOverview(cluster) {
     html("div", { class: "verdict" },
       html("h2", {}, verdict(cluster)),
       missing > 0 && badge("bad", `${number(missing)} did not answer`),
+      (cluster.registryOutages ?? []).map(({ host, cause }) => badge("bad", `Registry ${host} is down: ${cause}`)),
       note(`Seen from ${cluster.node}${age}. Totals count from each agent's start.`)),
     html("dl", { class: "tiles" },
       tile("Served by peers", percent(traffic.peerBytes, downloaded(traffic)),
         `${bytes(traffic.peerBytes)} of ${bytes(downloaded(traffic))}`, "good"),
       tile("From the registry", bytes(traffic.registryBytes),
         traffic.storeBytes > 0 ? `and ${bytes(traffic.storeBytes)} from buckets` : "as transferred"),
-      tile("Never needed", bytes(traffic.neverNeededBytes), "image data not downloaded"),
+      tile("Last start", lastStart ? seconds(lastStart.seconds) : "–",
+        lastStart ? `pulled ${pulled(lastStart.method)} on this node` : "no pull on this node yet"),
       tile("Blocked readers", number(blockedReaders), count(failedReads, "failed read"),
         blockedReaders > 0 ? "warning" : undefined),
       tile("Cached", bytes(cacheBytes), `${bytes(freeBytes)} free`)));
+}
+
+export function showStarts({ recentPulls = [] }) {
+  starts = recentPulls.slice(0, MAX_STARTS);
+  if (lastCluster) showOverview(lastCluster);
+  render(find("#starts .content"), starts.length === 0 ? empty("containerd has pulled no image since chunkd started.") : table([
+    { title: "Image", style: "name", cell: (pull) => shortReference(pull.reference) },
+    { title: "Time", cell: (pull) => time(pull.unixSeconds) },
+    { title: "Pulled", cell: (pull) => pulled(pull.method) },
+    { title: "Took", style: "number", cell: (pull) => (pull.seconds === undefined ? "–" : seconds(pull.seconds)) },
+    { title: "From peers", style: "number", cell: (pull) => percent(pull.peerBytes, pull.peerBytes + pull.originBytes) },
+  ], starts));
 }
 
 // A node that did not answer has a `reason`, and no counters.
@@ -73,7 +95,6 @@ const nodeTable = new PagedTable({
     counter("Registry", bytes, (counters) => counters.traffic.registryBytes),
     counter("Peers", bytes, (counters) => counters.traffic.peerBytes),
     { title: "Mostly from", style: "name", cell: topPeers },
-    counter("Never needed", bytes, (counters) => counters.traffic.neverNeededBytes),
     counter("Blocked", number, (counters) => counters.blockedReaders),
     counter("Errors", number, (counters) => counters.failedReads + counters.fetchErrors),
     counter("Cached", bytes, (counters) => counters.cacheBytes),

@@ -139,7 +139,7 @@ const eventTable = new PagedTable({
       cell: (event) => [badge(eventTone(event), words(event.kind)), event.count > 1 && `× ${number(event.count)}`],
     },
     { title: "Subject", style: "name", cell: (event) => shortReference(event.subject) },
-    { title: "Detail", style: "name", cell: (event) => event.detail },
+    { title: "Detail", style: "name", cell: (event) => (event.kind === "sourceFailed" ? words(event.detail) : event.detail) },
   ],
 });
 

@@ -1,0 +1,71 @@
+import ChunkCore
+
+/// Why chunkd left a pull to containerd.
+package enum HandoverReason: String, CaseIterable, Sendable {
+    /// Its repository is in `snapshotter.unpacked`.
+    case excluded
+    case noIndexer = "no_indexer"
+    case rateLimited = "rate_limited"
+    /// chunkd has met an error or a limit.
+    case obstacle
+}
+
+/// A pull of an image by containerd, in which chunkd took part.
+package struct RecentPull: Codable, Equatable, Sendable {
+    package enum Method: String, Codable, CaseIterable, Sendable {
+        /// The image was ready before its file data was downloaded.
+        case lazy
+        /// chunkd downloaded at least one layer before the image was ready.
+        case full
+        /// The snapshotter left the image to containerd.
+        case containerd
+        /// containerd pulled the image through the mirror, without the snapshotter.
+        case mirror
+        /// Only a newer chunkd knows the method.
+        case other
+
+        package init(from decoder: any Decoder) throws {
+            self = Method(rawValue: try decoder.singleValueContainer().decode(String.self)) ?? .other
+        }
+    }
+
+    /// The mirror sees no tags, so its pulls have only the repository.
+    package var reference: String
+    package var manifestDigest: Digest
+    package var method: Method
+    /// For `full`, why the first such layer was not lazy, as in `explain`. For `containerd`: `excluded`, `no_indexer`,
+    /// `rate_limited` or `obstacle`.
+    package var reason: String?
+    /// When containerd first asked for the image.
+    package var unixSeconds: Double
+    /// Time until the image was ready for containers. For `containerd` and `mirror`, time until the mirror had the last
+    /// byte; nil if the mirror downloaded nothing.
+    package var seconds: Double?
+    /// Bytes of the image that have come from peers so far, including those after the pull. Chunks count uncompressed.
+    package var peerBytes: UInt64 = 0
+    /// The same from registries and buckets, as transferred.
+    package var originBytes: UInt64 = 0
+
+    package init(reference: String, manifestDigest: Digest, method: Method, unixSeconds: Double) {
+        (self.reference, self.manifestDigest) = (reference, manifestDigest)
+        (self.method, self.unixSeconds) = (method, unixSeconds)
+    }
+
+    package var downloadedBytes: UInt64 { peerBytes &+ originBytes }
+}
+
+/// A registry, or its token server or blob store, whose latest requests have all failed.
+package struct RegistryOutage: Codable, Equatable, Sendable {
+    /// `HOST[:PORT]`.
+    package var host: String
+    /// How the last request failed, in words.
+    package var cause: String
+    /// Number of requests that have failed since its last answer.
+    package var failures: UInt64
+    package var lastFailureSecondsAgo: Double
+
+    package init(host: String, cause: String, failures: UInt64, lastFailureSecondsAgo: Double) {
+        (self.host, self.cause) = (host, cause)
+        (self.failures, self.lastFailureSecondsAgo) = (failures, lastFailureSecondsAgo)
+    }
+}
