@@ -207,8 +207,8 @@ let package = Package(
         ours(
             "ChartPrograms",
             [
-                "ChunkCore", "Concurrency", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes", "LinuxSystem",
-                "OCISpec", "PKI", "PeerNetwork", "Settings", "Telemetry", logging, nioCore,
+                "ChunkCore", "Concurrency", "ControlAPI", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
+                "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "Settings", "Telemetry", logging, nioCore,
             ]),
         ours(
             "Fetching",
@@ -410,8 +410,9 @@ let package = Package(
         tests(
             "ChartProgramsTests",
             [
-                "ChartPrograms", "ChunkCore", "HTTPServing", "HTTPTransfer", "IssuerTestSupport", "Kubernetes",
-                "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry", "TestSupport", nioPosix,
+                "ChartPrograms", "ChunkCore", "ControlAPI", "HTTPServing", "HTTPTransfer", "IssuerTestSupport",
+                "Kubernetes", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "PeerTestSupport", "Telemetry",
+                "TestSupport", nioPosix,
             ]),
         tests("ChunkCoreTests", ["ChunkCore", "TestSupport"]),
         tests("FairShareTests", ["FairShare"]),

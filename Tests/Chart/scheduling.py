@@ -44,6 +44,14 @@ def check_startup_taints() -> None:
     expect(policy not in render(None, CHART, version="1.29.0"), "Kubernetes 1.29 gets a policy, which it does not know")
     objects = render(None, CHART, "--set", "controller.admissionPolicy=false")
     expect(not any(kind.startswith(policy[0]) for kind, _ in objects), "controller.admissionPolicy=false is ignored")
+    role = "ClusterRole", "chunkd-controller-chunkd-events"
+    for options, is_on in (((), True), (("--is-upgrade",), False), (("--set", "controller.podEvents=false"), False),
+                           (("--is-upgrade", "--set", "controller.podEvents=true"), True)):  # fmt: skip
+        objects = render(None, CHART, *options)
+        has_variable = "POD_EVENTS" in str(objects["Deployment", "chunkd-controller"])
+        expect((role in objects) == has_variable == is_on, f"with {options}, the Events of pods are not {'on' if is_on else 'off'}")
+    labels = objects[role]["metadata"]["labels"]
+    expect(not {"helm.sh/chart", "app.kubernetes.io/version"} & labels.keys(), "each upgrade needs the right to read all Events")
     objects = render(None, CHART, *EVERYTHING, "--set", "controller.enabled=false")
     expect(not any("controller" in name for _, name in objects), "controller.enabled=false is ignored")
 

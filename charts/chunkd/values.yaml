@@ -182,6 +182,9 @@ controller:
   # that keeps kubelets from labeling their nodes into `retain.nodes`. Turn it off
   # only if you may not manage such policies.
   admissionPolicy: true
+  # -- Add an Event to each pod that says how its image was pulled. The controller then reads the Events of all
+  # namespaces. If null, a new installation has it, and an upgrade leaves it as it was. See docs/operate/pod-events.md.
+  podEvents: null
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
   startupTaints: []
   # -- A node loses its startup taints this many seconds after it registered, even if chunkd is not ready there.

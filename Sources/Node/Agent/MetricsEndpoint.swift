@@ -3,6 +3,7 @@ import ChartPrograms
 import Cluster
 import Fetching
 import HTTPServing
+import LinuxSystem
 import Logging
 import Settings
 import Synchronization
@@ -33,11 +34,14 @@ final class MetricsEndpoint: Sendable {
         let startup: TelemetryServer.Page = { query in
             obstacle(query).map { (503, "\(ControllerProtocol.notReady)\($0)\n") } ?? (200, "ok\n")
         }
+        let pull: TelemetryServer.Page = { [metrics, pod = PodEnvironment()] query in
+            PullQuery.answer(query, from: metrics.pulls.all ?? [], pod: pod, unixSeconds: WallClock.seconds)
+        }
         await servedPort.open { [self] in
             let server = try await TelemetryServer.start(
                 host: address.host, port: address.port, group: EventLoops.metrics, registry: metrics.registry,
                 onLoss: metrics.serving.losses(at: .metrics), onShortage: onShortage,
-                pages: [ControllerProtocol.startupPath: startup]
+                pages: [ControllerProtocol.startupPath: startup, PullQuery.path: pull]
             ) {
                 if gate.isUnavailable { return .notReady(reason: "no connection to chunkgate") }
                 return cluster?.missingIdentity.map { .notReady(reason: "no usable certificate: \($0)") } ?? .ready

@@ -34,15 +34,22 @@ extension KubernetesClient {
         throw KubernetesError("\(path) has more than \(Self.maxPages) pages")
     }
 
+    /// The version from which to watch only future changes. The server reads one object, however many there are.
+    package func currentVersion(at path: String) async throws(KubernetesError) -> String {
+        struct Ignored: Decodable {}
+        return try await fetch(Page<Ignored>.self, Request(.get, path + "?limit=1")).metadata.resourceVersion ?? ""
+    }
+
     /// Passes the changes after `version` to `visit`, for under a minute. `visit` must not block. Advances `version`
     /// even if it throws. After the status 410, list the objects again.
     package func watch<Item: Decodable & Sendable>(
-        _ type: Item.Type, at path: String, selector: String = "", after version: inout String,
+        _ type: Item.Type, at path: String, selector: String = "", fields: String = "", after version: inout String,
         visit: @escaping @Sendable (WatchEvent<Item>) -> Void
     ) async throws(KubernetesError) {
         let query =
             "watch=true&allowWatchBookmarks=true&timeoutSeconds=\(Self.watchSeconds)"
             + "&labelSelector=\(Self.escaped(selector))&resourceVersion=\(Self.escaped(version))"
+            + (fields.isEmpty ? "" : "&fieldSelector=\(Self.escaped(fields))")
         var request = Request(.get, path + "?" + query)
         (request.timeout, request.priority) = (.seconds(Self.watchSeconds + 5), .bulk)
         let decoder = Mutex(WatchDecoder<Item>(version: version))

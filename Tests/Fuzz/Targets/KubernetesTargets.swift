@@ -1,3 +1,5 @@
+import OCISpec
+
 @testable import ChartPrograms
 @testable import Kubernetes
 
@@ -19,6 +21,13 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
         cluster.missing.note(pod)
         _ = TestPod.outcome(of: pod)
     }
+    var events = WatchDecoder<KubeletEvent>(version: "")
+    for case .changed(let event) in events.decode(bytes) {
+        guard let pull = KubeletPull(event) else { continue }
+        require(pull.pod.namespace == event.metadata?.namespace, "an Event for another namespace")
+        require(
+            PullQuery(pull, secondsAgo: 10, podUID: "uid").text.utf8.count <= PullQuery.maxBytes, "too long a query")
+    }
     require(cluster.missing.text { _ in false }.utf8.count <= MissingAgents.maxResponseBytes, "too long for an agent")
     let actions = cluster.taints.actions(pods: cluster.pods, arePodsCurrent: true, now: .seconds(180))
     require(actions.count == min(cluster.taints.count, StartupTaints.maxPatches), "a taint outlasts the limit")
@@ -38,6 +47,12 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
     for reason in Array(reasons.values) + [InstallerStatus(whole).reason, AgentReport(metrics: whole).reason] {
         require(reason.utf8.count <= InstallerStatus.maxLineBytes, "too long a reason")
         require(reason.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for a terminal")
+    }
+    let pod = PodEnvironment(variables: [:])
+    require(PullQuery.answer(whole[...], from: [], pod: pod, unixSeconds: 0).status == 403, "a stranger is admitted")
+    require((0...KubeletPull.maxSeconds).contains(KubeletPull.seconds(in: whole[...]) ?? 0), "too long a pull")
+    if let summary = PullSummary(answer: bytes), let image = try? Reference("r.example/app") {
+        require(summary.message(about: image).utf8.count <= 256, "too long a message")
     }
     let text: String
     switch ControllerProtocol.answer(status: 503, body: bytes) {

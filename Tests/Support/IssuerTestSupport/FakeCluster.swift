@@ -47,6 +47,8 @@ final class FakeCluster: Sendable {
         /// `METHOD PATH BODY`.
         var writes: [String] = []
         var reads: Int = 0
+        /// The paths that are being watched, or were.
+        var watched: Set<String> = []
     }
 
     static let pods: String = "/api/v1/namespaces/chunkd/pods"
@@ -74,6 +76,7 @@ final class FakeCluster: Sendable {
         }
         let isWatch = request.target.contains("watch=true")
         let version = number("resourceVersion")
+        if isWatch { state.withLock { _ = $0.watched.insert(path) } }
         if isWatch { await changes.wait(atMost: .milliseconds(500)) { state.withLock { $0.events.count > version } } }
         return state.withLock { state in
             state.reads += 1
@@ -84,7 +87,9 @@ final class FakeCluster: Sendable {
             }
             if isWatch { return .init(status: .ok, text: Self.events(at: path, after: version, state)) }
             if let object = state.objects[path] { return .init(status: .ok, text: object) }
-            guard path == Node.path || path == Self.pods else { return .init(status: .notFound, text: "{}") }
+            guard [Node.path, Self.pods, KubeletEvent.path].contains(path) else {
+                return .init(status: .notFound, text: "{}")
+            }
             let all = state.objects.filter { $0.key.hasPrefix(path) }.sorted { $0.key < $1.key }.map(\.value)
             let rest = all.dropFirst(number("continue"))
             let next = rest.count > 1 ? "\(rest.startIndex + 1)" : ""

@@ -3,6 +3,7 @@
 {{- $global := printf "%s-%s" $name .Release.Namespace }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" . "role" "controller") }}
 {{- $subjects := toYaml (list (dict "kind" "ServiceAccount" "name" $name "namespace" .Release.Namespace)) }}
+{{- $hasPodEvents := include "chunkd.hasPodEvents" . }}
 {{ include "chunkd.serviceAccount" (dict "root" . "role" "controller") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -40,6 +41,26 @@ metadata:
   labels: {{- include "chunkd.labels" . | nindent 4 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $global }}}
 subjects: {{- $subjects | nindent 2 }}
+{{- if $hasPodEvents }}
+{{- /* Only someone who has a role's rights may change it. Without a version among its labels, no upgrade does. */}}
+{{- $stableLabels := omit (fromYaml (include "chunkd.labels" .)) "app.kubernetes.io/version" "helm.sh/chart" | toYaml }}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: {{ $global }}-events
+  labels: {{- $stableLabels | nindent 4 }}
+rules:
+  - {apiGroups: [""], resources: [events], verbs: [list, watch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: {{ $global }}-events
+  labels: {{- $stableLabels | nindent 4 }}
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: {{ $global }}-events}
+subjects: {{- $subjects | nindent 2 }}
+{{- end }}
 ---
 # Agents ask here whether a silent member was removed, and the ServiceMonitor finds the replicas.
 apiVersion: v1
@@ -60,6 +81,9 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "chunkd.labels" . | nindent 4 }}
+  {{- if $hasPodEvents }}
+  annotations: {chunkd.dev/pod-events: "true"}
+  {{- end }}
 spec:
   replicas: {{ .Values.controller.replicas | int }}
   # A broken upgrade leaves the old replicas running.
@@ -92,6 +116,9 @@ spec:
             - {name: AGENT_PORT, value: {{ include "chunkd.metricsPort" . | quote }}}
             - {name: STARTUP_TAINTS, value: {{ include "chunkd.startupTaints" . | quote }}}
             - {name: TIMEOUT_SECONDS, value: {{ .Values.controller.timeoutSeconds | int64 | quote }}}
+            {{- if $hasPodEvents }}
+            - {name: POD_EVENTS, value: "true"}
+            {{- end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.controller.resources | nindent 12 }}
           ports:

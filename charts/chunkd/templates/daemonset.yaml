@@ -131,6 +131,8 @@ spec:
             {{- end }}
             {{- if and $is.peers (include "chunkd.startupTaints" .) }}
             - {name: CONTROLLER_SERVICE, value: {{ $name }}-controller}
+            {{- end }}
+            {{- if include "chunkd.startupTaints" . }}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- end }}
             {{- if $is.snapshots }}

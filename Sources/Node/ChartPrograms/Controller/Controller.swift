@@ -7,10 +7,10 @@ import Logging
 import Synchronization
 import Telemetry
 
-/// chunkd as the controller (`--role controller`): it removes startup taints, and tells agents which nodes were
-/// removed from the cluster. It watches the Nodes and the agents' pods, and writes no files. Thread-safe.
+/// chunkd as the controller (`--role controller`): it removes startup taints, tells agents which nodes were removed from
+/// the cluster, and runs `PullEvents`. It watches the Nodes and the agents' pods, and writes no files. Thread-safe.
 ///
-/// The chart sets NAMESPACE, AGENT_SELECTOR, AGENT_PORT, STARTUP_TAINTS and TIMEOUT_SECONDS.
+/// The chart sets NAMESPACE, AGENT_SELECTOR, AGENT_PORT, STARTUP_TAINTS and TIMEOUT_SECONDS, and may set POD_EVENTS.
 package final class Controller: Sendable {
     /// Time between two decisions while a node is tainted.
     private static let tick: Duration = .milliseconds(25)
@@ -22,14 +22,18 @@ package final class Controller: Sendable {
     private let selector: String
     private let agentPort: Int
     private let logger: Logger
-    private let metrics = ControllerMetrics()
+    let metrics = ControllerMetrics()
     private let cluster: Mutex<ClusterNodes>
+    private let pullEvents: PullEvents?
     private let changes = Signal()
     private let start = ContinuousClock.now
 
     private var now: Duration { ContinuousClock.now - start }
 
-    package init(_ pod: PodEnvironment, serviceAccountDirectory: String, logger: Logger) throws {
+    /// - Parameter eventDelay: the time between a pull and its Event; nil for the usual one.
+    package init(
+        _ pod: PodEnvironment, serviceAccountDirectory: String, eventDelay: Duration? = nil, logger: Logger
+    ) throws {
         podsPath = "/api/v1/namespaces/\(KubernetesClient.escaped(try pod.required("NAMESPACE")))/pods"
         selector = try pod.required("AGENT_SELECTOR")
         agentPort = try pod.number("AGENT_PORT", in: 1...65_535)
@@ -37,6 +41,11 @@ package final class Controller: Sendable {
         api = try KubernetesClient(environment: pod.variables, directory: serviceAccountDirectory)
         cluster = Mutex(ClusterNodes(StartupTaints(keys: Set(pod.words("STARTUP_TAINTS")), limit: limit)))
         self.logger = logger
+        pullEvents =
+            pod["POD_EVENTS"] == "true"
+            ? PullEvents(
+                api: try KubernetesClient(environment: pod.variables, directory: serviceAccountDirectory),
+                delay: eventDelay ?? PullEvents.usualDelay, metrics: metrics, logger: logger) : nil
     }
 
     /// Runs until the task is cancelled. Serves metrics, probes and agents at `address`.
@@ -57,6 +66,7 @@ package final class Controller: Sendable {
         await withDiscardingTaskGroup { tasks in
             tasks.addTask { await self.followNodes() }
             tasks.addTask { await self.followPods() }
+            if let pullEvents { tasks.addTask { await pullEvents.run(locate: self.agent(on:)) } }
             while await changes.wait(until: { cluster.withLock { $0.taints.count > 0 } }) {
                 let actions = cluster.withLock {
                     $0.taints.actions(pods: $0.pods, arePodsCurrent: $0.arePodsCurrent, now: now)
@@ -69,6 +79,15 @@ package final class Controller: Sendable {
         await agents.shutDown()
         await api.shutDown()
     }
+
+    @Sendable private func agent(on node: String) -> (address: String, podUID: String)? {
+        guard let agent = cluster.withLock({ $0.pods.agent(on: node) }), let address = agent.address,
+            Self.isAddress(address)
+        else { return nil }
+        return (socketAddress(address, agentPort), agent.uid)
+    }
+
+    private static func isAddress(_ text: String) -> Bool { text.allSatisfy { $0.isHexDigit || ".:".contains($0) } }
 
     private func updateMetrics() {
         let (isCurrent, count) = cluster.withLock { ($0.isCurrent, $0.taints.count) }
@@ -189,7 +208,7 @@ package final class Controller: Sendable {
     }
 
     private func probe(_ address: String, podUID: String) async -> StartupTaints.Answer {
-        guard address.allSatisfy({ $0.isHexDigit || ".:".contains($0) }) else { return .unavailable("invalid address") }
+        guard Self.isAddress(address) else { return .unavailable("invalid address") }
         let request = TransferRequest(
             url: "http://\(socketAddress(address, agentPort))\(ControllerProtocol.startupPath)?"
                 + KubernetesClient.escaped(podUID),

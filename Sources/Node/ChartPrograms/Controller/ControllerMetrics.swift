@@ -7,6 +7,7 @@ package struct ControllerMetrics: Sendable {
     let taintedNodes: Gauge
     let missingAgents: Gauge
     let removals: MetricFamily<Counter>
+    let podEvents: MetricFamily<Counter>
     let errors: Counter
 
     package init() {
@@ -17,6 +18,9 @@ package struct ControllerMetrics: Sendable {
         removals = registry.counters(
             "chunkd_controller_taint_removals_total", "Nodes whose startup taints this replica removed, by reason.",
             labels: [MetricLabel("reason", values: TaintRemoval.Reason.allCases.map(\.rawValue))])
+        podEvents = registry.counters(
+            "chunkd_controller_pod_events_total", "Pulls that kubelets reported, by what became of their Event.",
+            labels: [MetricLabel("result", values: PullEvents.Outcome.allCases.map(\.rawValue))])
         errors = registry.counter("chunkd_controller_api_errors_total", "Failed requests to the API server.")
         ProcessMetrics.declare(in: registry)
     }
