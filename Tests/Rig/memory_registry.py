@@ -17,7 +17,7 @@ import tarfile
 import threading
 import time
 import urllib.parse
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -121,6 +121,8 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         # Of the private repositories whose password is not that of LOGIN.
         self.passwords: dict[str, str] = {}
         self.is_down = False
+        # Called with the path of each GET or HEAD, before its response.
+        self.on_request: Callable[[str], None] = lambda _: None
         # Seconds before each response, and bytes per second for all of them together. 0: no limit.
         self.latency, self.rate, self.link = 0.0, 0.0, threading.Lock()
         threading.Thread(target=self.serve_forever, args=[0.05], daemon=True).start()
@@ -178,6 +180,14 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
         rig.until(120, "the held piece is requested", lambda: not self.held_pieces)
 
     @contextlib.contextmanager
+    def observing(self, on_request: Callable[[str], None]) -> Iterator[None]:
+        earlier, self.on_request = self.on_request, on_request
+        try:
+            yield
+        finally:
+            self.on_request = earlier
+
+    @contextlib.contextmanager
     def down(self) -> Iterator[None]:
         """Closes every connection without a response."""
         self.is_down = True
@@ -212,6 +222,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         repository, kind, name = self.target()
+        self.server.on_request(self.path)
         if self.command == "GET" and name in self.server.held:
             self.server.held[name].wait()
         if self.server.is_down:
