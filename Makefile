@@ -137,7 +137,8 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
 	@$(RELEASE) --product chunksim
-	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained mirror-slow-layer fleet-start simulated-fleet large-zstd large-memory
+	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained fleet-ample mirror-slow-layer fleet-start simulated-fleet \
+		large-zstd large-memory
 	@Benchmarks/publish
 
 bench-cloud: release ## measure the first two nodes of a rollout beside the fastest containerd, with PyTorch and a cloud disk (root)

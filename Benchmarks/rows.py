@@ -127,6 +127,12 @@ def traffic(title: str, name: str, key: str = "copies") -> Row:
     return Row(f"Registry traffic for {builds(name)}, {title}", name, "month", key, COPIES)
 
 
+def safety(name: str) -> list[Row]:
+    """Of a history with nights."""
+    return [failures(name), Row("Requests without access", name, "month", "requests_without_access", COUNT),
+            Row("Those that succeed", name, "month", "granted_without_access", COUNT)]
+
+
 def failures(name: str) -> Row:
     return Row("Failed pulls, failed reads and wrong files", name, "month", "failures", COUNT)
 
@@ -202,12 +208,18 @@ MIRROR_ONLY = [
     Row("Its peak, on the node that needed more", "mirror-torch", "memory", "peak_bytes", MIB),
     Row("Peak memory of the relay", "mirror-torch", "memory", "relay_bytes", MIB),
 ]
-RETAINED = traffic("with retention", "fleet-retained")
+RETAINED = traffic("with a full budget", "fleet-retained")
+AMPLE = traffic("with a budget that never fills", "fleet-ample")
+OF_BEST = Row("That traffic ÷ the least possible", "fleet-retained", "month", "of_best", Unit("", 1, 2))
+MORNINGS = Row("Morning starts of a current build that need no layer from the registry", "fleet-retained", "month",
+               "from_holders_percent", Unit("%", 1, 0))
 UNRETAINED = traffic("without retention", "fleet-nights")
 UNRETAINED_FLOOR = traffic("the least possible without retention (computed)", "fleet-retained", "unretained_copies")
 RETENTION = [
-    UNRETAINED, UNRETAINED_FLOOR, RETAINED, failures("fleet-retained"),
-    Row("Disk space on the holders, per retained byte", "fleet-retained", "month", "stored_copies", COPIES),
+    UNRETAINED, UNRETAINED_FLOOR, traffic("the least possible with a full budget (computed)", "fleet-retained", "best_copies"),
+    RETAINED, OF_BEST, MORNINGS, *safety("fleet-retained"),
+    AMPLE, replace(MORNINGS, section="fleet-ample"), *safety("fleet-ample"),
+    Row("Disk space on the holders, per retained byte", "fleet-ample", "month", "stored_copies", COPIES),
     Row("PyTorch after `chunkctl retain --wait`", "retained-torch", "prepared"),
     Row("PyTorch on the first node of the morning", "retained-torch", "morning"),
 ]

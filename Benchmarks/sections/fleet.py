@@ -171,6 +171,11 @@ class FleetRollouts(Rollouts):
         return {**self.counts, **self.totals, "registry_bytes": sent, "copies": sent / self.totals[self.DIVISOR],
                 "failures": sum(self.counts.values())}
 
+    def show_progress(self, number: int, count: int) -> None:
+        result = self.result()
+        rig.say(f"   build {number + 1} of {count}: {result['copies']:.3f} copies, {result['failures']} failures; "
+                + ", ".join(f"{name} {seconds:.0f} s" for name, seconds in self.seconds.items()))
+
     def play(self, builds: list[Build]) -> Run:
         for place in range(NODES):
             self.add(place)
@@ -181,9 +186,7 @@ class FleetRollouts(Rollouts):
             self.pass_time(build.image, self.roll_out(build), is_halfway=number == len(builds) // 2)
             if build.retired:
                 self.retire(build.retired)
-            result = self.result()
-            rig.say(f"   build {number + 1} of {len(builds)}: {result['copies']:.3f} copies, {result['failures']} failures; "
-                    + ", ".join(f"{name} {seconds:.0f} s" for name, seconds in self.seconds.items()))
+            self.show_progress(number, len(builds))
         return self.result()
 
 

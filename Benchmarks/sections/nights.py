@@ -1,18 +1,67 @@
-"""The fleet's history with nights, in which only a few stable nodes remain."""
+"""The fleet's history with nights, in which only a few stable nodes remain: docs/reference/results.md, "Retention"."""
 
-import shutil
-from collections.abc import Sequence
+import contextlib
+import functools
+import http.client
+import subprocess
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
+import foresight
+import hosts
 import rig
 from history import NODES, Build
 from report import Run
+from rig.cri import TIMEOUT, Container
 from rig.fleet import Fleet, Node
-from rig.memory_registry import LOGIN, MemoryRegistry
-from sections.fleet import FleetRollouts, at_once
-from sections.retention import BUDGET
+from rig.memory_registry import Image, Layer, MemoryRegistry
+from sections.fleet import FleetRollouts, at_once, missing_bytes
 
 BUILDS_PER_DAY = 20
+# Each runs one of the first services all the time.
 STABLE_NODES = 3
+# The workers for the services on one base. Every further base on a worker would only add the time to copy it.
+POOL_SIZE = 2
+GRACE_SECONDS = 30
+# Of so many workers that go, one is killed.
+KILLED_EVERY = 5
+COPIES = 2
+AMPLE_BUDGET = 50 << 30
+# A layer counts as downloaded above this share. Samples, proofs and hedged requests stay below it.
+DOWNLOADED = 0.1
+
+
+@functools.cache
+def raw_size(layer: Layer) -> int:
+    if layer.compression == "gzip":
+        return int.from_bytes(layer.blob[-4:], "little")
+    return len(subprocess.run(["zstd", "-dc"], input=layer.blob, stdout=subprocess.PIPE, check=True, timeout=TIMEOUT).stdout)
+
+
+def in_pools(builds: list[Build]) -> list[Build]:
+    """The same builds, each on the workers of its base."""
+    bases = list(dict.fromkeys(build.image.layers[0].diff_id for build in builds))
+
+    def moved(build: Build) -> Build:
+        first = POOL_SIZE * bases.index(build.image.layers[0].diff_id)
+        return replace(build, places=sorted({first + place % POOL_SIZE for place in build.places} or {first}))
+
+    return list(map(moved, builds))
+
+
+def pulls_without_secret(node: Node, reference: str) -> bool:
+    try:
+        node.containerd.cri("Image", "PullImage", image={"image": reference})
+    except rig.Failed:
+        return False
+    return True
+
+
+def serves_without_secret(node: Node, image: Image) -> bool:
+    """Whether the node's mirror gives away the image's own layer."""
+    with contextlib.closing(http.client.HTTPConnection(node.settings["mirror"]["listen"], timeout=TIMEOUT)) as connection:
+        connection.request("GET", f"/v2/{image.repository}/blobs/{image.layers[-1].digest}?ns={node.registry.host}")
+        return connection.getresponse().status < 300
 
 
 class Nights(FleetRollouts):
@@ -21,51 +70,160 @@ class Nights(FleetRollouts):
     def __init__(self, registry: MemoryRegistry, fleet: Fleet) -> None:
         super().__init__(registry, fleet)
         self.stable = [fleet.add() for _ in range(STABLE_NODES)]
+        self.day = 0
+        self.uses: list[foresight.Use] = []
+        # By repository, in the order of their first builds.
+        self.current: dict[str, Build] = {}
+        # By the number of their stable node.
+        self.containers: dict[int, Container] = {}
+        self.stable_images: list[list[Image]] = [[] for _ in self.stable]
+        self.totals.update(removals=0, kills=0, morning_starts=0, from_holders=0, requests_without_access=0, granted_without_access=0)
 
-    def scale_down(self, places: Sequence[int]) -> None:
+    def note_use(self, image: Image, others: Iterable[Image], is_on_stable_node: bool = False) -> None:
+        """`others` are the images that the node has already."""
+        self.totals["plain_bytes"] += missing_bytes(image, others)
+        self.uses += [foresight.Use(layer.diff_id, self.day, raw_size(layer), len(layer.blob), is_on_stable_node) for layer in image.layers]
+
+    def start(self, starts: Sequence[tuple[int, Build]]) -> None:
+        """The workers act at once, and each runs its builds in turn."""
+        for number, (place, build) in enumerate(starts):
+            self.note_use(build.image, [*self.held[place], *(earlier.image for where, earlier in starts[:number] if where == place)])
+        with self.phase("starts"):
+            at_once(lambda worker: [self.run(place, build) for place, build in starts if place == worker], range(NODES))
+
+    def run_on_stable_node(self, number: int, image: Image) -> None:
+        """Earlier builds stay in containerd, as they do until the kubelet needs their space."""
+        runtime = self.stable[number].containerd
+        self.note_use(image, self.stable_images[number], is_on_stable_node=True)
+        try:
+            runtime.pull(image)
+        except rig.Failed as error:
+            rig.say(error)
+            self.counts["failed_pulls"] += 1
+            return
+        self.stable_images[number].append(image)
+        if number in self.containers:
+            runtime.end(self.containers[number])
+        self.containers[number] = runtime.run(image, hosts.SLEEP)
+
+    def settle(self, builds: Iterable[Build]) -> None:
+        """Hydration and indexing end, on the workers that still exist. Nothing waits for the holders."""
+        for build in builds:
+            for place, node in self.nodes.items():
+                if build.image in self.held[place]:
+                    self.await_image(node, build.image)
+
+    def replace_workers(self, places: Sequence[int]) -> None:
+        """All go before the first new one comes."""
+        killed = [place for number, place in enumerate(places, self.totals["removals"] + 1) if number % KILLED_EVERY == 0]
+        self.totals.update(removals=len(places), kills=len(killed))
+
+        def end(place: int) -> None:
+            if place in killed:
+                self.nodes[place].kill("chunkd")
+            else:
+                self.nodes[place].processes.pop("chunkd").stop(GRACE_SECONDS)
+
+        with self.phase("handovers"):
+            at_once(end, places)
         for place in places:
             self.remove(place)
-
-    def replace_nodes(self, number: int, build: Build) -> None:
-        is_morning = number > 0 and number % BUILDS_PER_DAY == 0
-        places = [place for place in range(NODES) if is_morning or place == build.replaced]
-        self.scale_down(places)
         for place in places:
             self.add(place)
 
+    def downloaded(self, layer: Layer) -> int:
+        return self.registry.sent[layer.digest] - self.registry.sampled[layer.digest]
 
-class RetainedNights(Nights):
-    """The stable nodes are holders, with their own credentials for the private services."""
+    def morning(self) -> None:
+        """The current build of each service starts on one new worker, unless a stable node runs it."""
+        builds = list(self.current.values())[STABLE_NODES:]
+        before = {layer.digest: self.downloaded(layer) for build in builds for layer in build.image.layers}
+        self.start([(build.places[0], build) for build in builds])
+        self.settle(builds)
+        for build in builds:
+            is_kept = build.image in self.held[build.places[0]] and all(
+                self.downloaded(layer) - before[layer.digest] < DOWNLOADED * len(layer.blob) for layer in build.image.layers)
+            self.totals.update(morning_starts=1, from_holders=is_kept)
+            if not is_kept:
+                rig.say(f"   {build.image.reference} needed the registry")
+        with self.phase("refusals"):
+            for build in builds:
+                if build.image.repository.startswith("private/"):
+                    self.request_without_access(build)
 
-    def __init__(self, registry: MemoryRegistry, fleet: Fleet) -> None:
-        super().__init__(registry, fleet)
-        for node in self.stable:
-            password = node.directory / "password"
-            password.touch(0o600)
-            password.write_text(LOGIN["password"])
-            shutil.chown(password, "chunkd")
-            node.settings["registries"][registry.host] |= {"username": LOGIN["username"], "passwordFile": str(password)}
-            node.settings["cluster"]["retain"] = BUDGET
-            node.certify_as_holder()
-        fleet.restart(*self.stable)
+    def request_without_access(self, build: Build) -> None:
+        """On a stable node and a worker whose containerd lacks the image. A public repository has its manifest, but no layer."""
+        image, content = build.image, self.registry.content
+        content["copy"] = {name: content[image.repository][name] for name in (image.manifest, image.config)}
+        references = [image.reference, *(f"{self.registry.host}/{name}@{image.manifest}" for name in (image.repository, "copy"))]
+        for node in (self.stable[self.day % STABLE_NODES], self.nodes[(build.places[0] + POOL_SIZE) % NODES]):
+            granted = [*(pulls_without_secret(node, reference) for reference in references), serves_without_secret(node, image)]
+            self.totals.update(requests_without_access=len(granted), granted_without_access=sum(granted))
+            if any(granted):
+                rig.say(f"   {node.name} gave away {image.reference}: {granted}")
 
-    def drain(self, place: int) -> None:
-        """As with an autoscaler, the node goes whatever the outcome."""
-        try:
-            if count := self.nodes[place].control("drain").get("unretainedImages"):
-                rig.say(f"{self.nodes[place].name} leaves {count} images unretained")
-        except rig.Failed as error:
-            rig.say(error)
-
-    def scale_down(self, places: Sequence[int]) -> None:
-        with self.phase("drains"):
-            at_once(self.drain, places)
-        super().scale_down(places)
+    def night(self, loses_indexes: bool) -> None:
+        self.replace_workers(range(NODES))
+        if loses_indexes:
+            self.fleet.indexer.stop()
+            self.fleet.indexer.start()
+        self.day += 1
+        self.morning()
 
     def play(self, builds: list[Build]) -> Run:
+        builds = in_pools(builds)
+        for place in range(NODES):
+            self.add(place)
+        self.registry.sent.clear()
+        self.registry.sampled.clear()
+        for number, build in enumerate(builds):
+            if build.replaced is not None and number % BUILDS_PER_DAY:
+                self.replace_workers([build.replaced])
+            self.totals.update(builds=1, distinct_bytes=missing_bytes(build.image, (earlier.image for earlier in builds[:number])))
+            self.current[build.image.repository] = build
+            self.start([(place, build) for place in build.places])
+            if (service := list(self.current).index(build.image.repository)) < STABLE_NODES:
+                self.run_on_stable_node(service, build.image)
+            # The latest build may still be under way when its workers go.
+            self.settle(builds[:number][-1:])
+            if build.retired:
+                self.retire(build.retired)
+            if (number + 1) % BUILDS_PER_DAY == 0 or number + 1 == len(builds):
+                self.night(loses_indexes=self.day == len(builds) // BUILDS_PER_DAY // 2)
+            self.show_progress(number, len(builds))
+        result = self.result()
+        percent = {"from_holders_percent": 100 * result["from_holders"] / result["morning_starts"]} if result["morning_starts"] else {}
+        return result | percent | {"unretained_copies": foresight.least_download(self.uses, 0) / result["distinct_bytes"]}
+
+
+class RetainedNights(Nights):
+    """The stable nodes are holders. They have no credentials, and their budgets are full after a third of the builds."""
+
+    def __init__(self, registry: MemoryRegistry, fleet: Fleet) -> None:
+        fleet.cluster_settings["trustHolders"] = True
+        super().__init__(registry, fleet)
+
+    def budget(self, builds: list[Build]) -> int:
+        layers = {layer.diff_id: layer for build in builds[:max(1, len(builds) // 3)] for layer in build.image.layers}
+        return COPIES * sum(map(raw_size, layers.values())) // STABLE_NODES
+
+    def play(self, builds: list[Build]) -> Run:
+        budget = self.budget(builds)
+        for node in self.stable:
+            node.settings["cluster"]["retain"] = f"{budget >> 10}KiB"
+            node.certify_as_holder()
+        self.fleet.restart(*self.stable)
         month = super().play(builds)
-        self.scale_down(range(NODES))
-        return month | storage(self.stable) | {"unretained_copies": month["new_bytes"] / month["distinct_bytes"]}
+        best = foresight.least_download(self.uses, STABLE_NODES * budget // COPIES)
+        return month | storage(self.stable) | {
+            "budget_bytes": budget, "best_copies": best / month["distinct_bytes"], "of_best": month["registry_bytes"] / best}
+
+
+class AmpleNights(RetainedNights):
+    """The budgets never fill."""
+
+    def budget(self, builds: list[Build]) -> int:
+        return AMPLE_BUDGET
 
 
 def storage(holders: list[Node]) -> Run:

@@ -77,10 +77,14 @@ class Publish(unittest.TestCase):
             section = {"machine": "m", "chunkd": "c", "containerd": "2.1", "pigz": "2", "samples": samples}
             (self.results / f"{name}.json").write_text(json.dumps(section))
 
-        save("fleet-retained", builds=40, copies=1.01, unretained_copies=2)
+        save("fleet-retained", builds=40, copies=1.1, unretained_copies=2, of_best=1.08, from_holders_percent=97, granted_without_access=0)
+        save("fleet-ample", builds=20, copies=1.01)
         save("fleet-nights", builds=100, copies=3)
         text, _ = self.publish()
-        self.assertIn("40 builds, with retention, when the workers scale to zero every night | 1.01 copies | 20.00 copies |", text)
+        self.assertIn("40 builds, with retention and a full budget, when the workers scale to zero every night | 1.10 copies | 20.00", text)
+        self.assertIn("| The same with a budget that never fills, over 20 builds | 1.01 copies |", text)
+        self.assertIn("causes 1.08 times the least possible traffic, and 97 % of the morning's starts", text)
+        self.assertIn("| Those that succeed | 0 |", text)
         self.assertIn("| The same without retention, at best (computed) | 2.00 copies |", text)
         save("fleet-nights", builds=40, copies=2.1)
         self.assertIn("| The same without retention | 2.10 copies | 20.00 copies |", self.publish()[0])
