@@ -62,6 +62,24 @@ def check_notes() -> None:
     expect("retain.nodes.values is empty" in text, "the notes do not say that every node is a holder")
 
 
+def check_both_pools() -> None:
+    """A node that both select retains nothing, which the notes and its pod report."""
+    pools = "--set=retain.size=1Gi,retain.nodes.label=pool,retain.nodes.values={a,b},mirror.nodes.values={b,c},mirror.nodes.label="
+    expect("retain.nodes select pool=b." in notes(pools + "pool"), "the notes overlook a value of both pools")
+    expect("retain.nodes select" not in notes(pools + "os"), "the notes warn of pools that may be disjoint")
+    with api_server() as server:
+        for labels, is_in_both in [({"pool": "a", "os": "c"}, True), ({"pool": "a"}, False), ({"os": "c"}, False)]:
+            APIServer.nodes = [node(labels)]
+            text = notes(pools + "os", "--dry-run=server", "--kube-apiserver", server, "--disable-openapi-validation")
+            expect(("retain.nodes select node." in text) == is_in_both, f"the notes are wrong about {labels}")
+    APIServer.nodes = []
+    objects = render(None, CHART, pools + "os", "--set=terminationGracePeriodSeconds=90")
+    found = variables(objects["DaemonSet", "chunkd-mirror"], "labels")
+    expect((found["HOLDER_LABEL"], found["HOLDER_VALUES"]) == ("pool", "a,b"), "a mirror does not learn of the holders' pool")
+    expect("HOLDER_LABEL" not in variables(objects["DaemonSet", "chunkd-retain"], "labels"), "a holder reports itself")
+    expect(variables(objects["DaemonSet", "chunkd"], "agent")["GRACE_SECONDS"] == "90", "the agent does not learn its grace period")
+
+
 def check_label_without_values() -> None:
     """It is accepted only where no node gets the installer, or where the release has it already."""
     label = "--set=mirror.nodes.label=pool"
@@ -130,6 +148,7 @@ def main() -> None:
     check_helm_test()
     check_platform_directories()
     check_notes()
+    check_both_pools()
     check_label_without_values()
     check_holder_role()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))

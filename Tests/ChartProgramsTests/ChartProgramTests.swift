@@ -92,6 +92,22 @@ import Testing
         #expect(pod.text(of: "/run/labels/runtime") == "containerd://2.1.4")
     }
 
+    @Test(arguments: ["system", "other"])
+    func aMirrorLearnsWhetherItIsInTheHoldersPool(pool: String) async throws {
+        cluster.set("\(Node.path)/a", Fixture.node("a", metadata: #""labels":{"pool":"\#(pool)"},"#))
+        let pod = pod(["NODE": "a", "HOLDER_LABEL": "pool", "HOLDER_VALUES": "stable,system"])
+        try pod.write("pool=stable", to: PodEnvironment.holderLabelFile)
+        let reader = try LabelReader(pod, say: output.say)
+        let task = Task { try await reader.follow() }
+        defer { task.cancel() }
+        #expect(await eventually { pod.unusedHolderLabel == (pool == "system" ? "pool=system" : nil) })
+    }
+
+    @Test(arguments: [("120", 120), ("0", 0), ("", 30), ("-1", 30), ("99999999999", 30)])
+    func theGracePeriodComesFromTheChart(text: String, seconds: Int) {
+        #expect(pod(["GRACE_SECONDS": text]).gracePeriod == .seconds(seconds))
+    }
+
     @Test func aNodeWithoutAZoneAsksRarely() {
         let pauses = [0, 80, 86_400].map {
             LabelReader.pause(age: .seconds($0), hasFailed: false, lacksZone: true, selectsNodes: false)

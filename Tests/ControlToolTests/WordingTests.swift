@@ -1,3 +1,4 @@
+import ChunkCore
 import ControlAPI
 import TestSupport
 import Testing
@@ -7,6 +8,15 @@ import Testing
 @Suite(.timeLimit(.minutes(2))) struct WordingTests {
     @Test func helpOpensWithWhatTheProductDoes() async throws {
         #expect(try await ChunkctlRun.run("--help").output.hasPrefix("OVERVIEW: Start containers before their images"))
+    }
+
+    @Test func aRetainedImageIsListedUnderItsTag() throws {
+        let digest: Digest = try #require(Digest(hex: String(repeating: "ab", count: 32)))
+        var image = ImageSummary(
+            manifestDigest: digest, references: ["r.example/a@\(digest)"], mounted: false, tainted: false,
+            pinned: false, quarantined: false, mountPath: "", bootstrapBytes: 1, blobs: [])
+        (image.retained, image.offeredReferences) = (true, ["r.example/a:1"])
+        #expect(ImagesText.table([image]).contains("r.example/a:1  \(digest.short)  retained"))
     }
 
     @Test func statShowsOneShareFromPeersAndNoInternalCounters() {

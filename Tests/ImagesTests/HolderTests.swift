@@ -67,6 +67,20 @@ import Testing
         let isPossible: Bool = reason == .copying || reason == .noIndex && expectsIndex
         #expect(waits == isPossible)
     }
+
+    @Test(arguments: RetentionProgress.Reason.allCases, [false, true])
+    func aStoppingAgentWaitsOnlyForAFirstCopy(reason: RetentionProgress.Reason, expectsIndex: Bool) {
+        func waits(copies: Int, _ obstacles: [RetentionProgress.Reason?]) -> Bool {
+            RetentionService.isWorthWaiting(copies: copies, obstacles: obstacles, expectsIndex: expectsIndex)
+        }
+        let isPossible: Bool = reason == .copying || reason == .noIndex && expectsIndex
+        #expect(waits(copies: 0, [reason]) == isPossible)
+        // Its layers are held for other images, and no holder has opened this one.
+        #expect(waits(copies: 2, [reason]) == isPossible)
+        #expect(!waits(copies: 1, [reason, nil]))
+        #expect(waits(copies: 0, [nil]) == expectsIndex)
+        #expect(!waits(copies: 0, []))
+    }
 }
 
 @Suite(.timeLimit(.minutes(5))) struct HolderTests {
@@ -146,6 +160,30 @@ import Testing
                 try await read(0..<1, on: successor)
                 #expect(await successor.agent.images.table.retained.isEmpty)
             }
+        }
+    }
+
+    @Test func aHolderKnowsAnImageByItsTagAfterAHandover() async throws {
+        try await run(node: 0, budget: 64 << 20) { holder in
+            try await run(node: 1) { worker in
+                try await prefetch(image, on: worker)
+                await worker.retention.handOver { _ in }
+                #expect(holder.gate.resident(image.blob) == image.chunkCount)
+                await worker.retention.handOver { Issue.record("it waits again, for \($0) images") }
+                #expect(try await worker.agent.service.images().images.map(\.retained) == [nil])
+            }
+            let service: AgentService = holder.agent.service
+            let listed: ImageSummary = try #require(try await service.images().images.first)
+            #expect(listed.retained == true && listed.offeredReferences == [image.reference])
+            #expect(
+                try await service.explain(ExplainRequest(subject: image.reference)).blobs.map(\.blob) == [image.blob])
+            // Mounts use the resolver, which must not trust another node's names.
+            await #expect(throws: AgentError.self) {
+                try await holder.agent.images.resolver.storedDigest(image.reference)
+            }
+            #expect(
+                try await service.removeImage(RemoveImageRequest(reference: image.reference)).manifestDigest
+                    == image.manifest)
         }
     }
 

@@ -301,7 +301,7 @@ affinity: {}
 tolerations: null
 # -- Update strategy of the DaemonSet. Reads survive a rollout, because chunkgate runs outside the pod.
 updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
-# -- Time that the agent has to notify its peers before it is killed.
+# -- Time that the agent has to hand its new images over to the holders, and to notify its peers.
 terminationGracePeriodSeconds: 30
 # -- Use the node's network and address instead of the pod's.
 hostNetwork: false

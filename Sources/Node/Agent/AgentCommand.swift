@@ -140,6 +140,7 @@ package struct AgentCommand: ParsableCommand {
         }
         let logger = log.logger("chunkd")
         let (run, stop): (@Sendable () async throws -> Void, () -> Void)
+        var terminate: (() -> Void)?
         switch role {
         case .node:
             let enrollment: NodeEnrollment? = try NodeEnrollment(configuration.settings, logger: logger)
@@ -148,6 +149,7 @@ package struct AgentCommand: ParsableCommand {
             let reloader = Reloader(runtime: runtime, started: configuration, loader: loader, log: log)
             Task.detached { await reloader.run(requests) }
             (run, stop) = ({ try await runtime.run() }, { runtime.stop() })
+            terminate = { runtime.stopAfterHandover() }
         case .indexer:
             // It reads its configuration once.
             let settings: AgentSettings = configuration.settings
@@ -178,7 +180,13 @@ package struct AgentCommand: ParsableCommand {
             _exit(status)
         }
         while true {
-            for signal in try signals.wait().signals { if signal == SIGHUP { reload.yield() } else { stop() } }
+            for signal in try signals.wait().signals {
+                switch signal {
+                case SIGHUP: reload.yield()
+                case SIGTERM: (terminate ?? stop)()
+                default: stop()
+                }
+            }
         }
     }
 

@@ -7,7 +7,8 @@ import LinuxSystem
 /// the zone's label. It asks the API server only while the zone is unknown, or the preheat list selects nodes.
 ///
 /// On a mirror-only node, it also lists the images from before this pod in the file CONTAINERD_IMAGES, and
-/// tells the container `later-hosts` the version of the runtime.
+/// tells the container `later-hosts` the version of the runtime. If HOLDER_LABEL and HOLDER_VALUES describe a pool of
+/// holders, it checks every ten minutes whether the node is in that pool too.
 struct LabelReader: Sendable {
     private static let listFile: String = "/etc/chunkd/preheat/images.yaml"
     private static let labelsFile: String = "/run/labels/labels"
@@ -43,12 +44,13 @@ struct LabelReader: Sendable {
             let selectsNodes = list.contains("nodeSelector:") || list.contains("zones:")
             // Labels that are no longer updated must not decide about a later entry.
             if !selectsNodes { unlink(pod.root + Self.labelsFile) }
-            if lacksZone || selectsNodes, due <= .now {
+            if lacksZone || selectsNodes || pod["HOLDER_LABEL"] != nil, due <= .now {
                 do {
                     let labels = try await labels()
                     let text = labels.map { "\($0)=\($1)\n" }.sorted().joined()
                     if selectsNodes { try pod.write(text, to: Self.labelsFile) }
                     if lacksZone { lacksZone = try !writeZone(in: labels) }
+                    try noteHolderLabel(in: labels)
                     problem = nil
                 } catch {
                     if problem != "\(error)" { say("cannot read the node \(node); retrying: \(error)") }
@@ -104,6 +106,16 @@ struct LabelReader: Sendable {
         var request: KubernetesClient.Request = nodeRequest
         request.accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
         return try await client.fetch(Node.self, request).metadata.labels ?? [:]
+    }
+
+    private func noteHolderLabel(in labels: [String: String]) throws {
+        guard let key = pod["HOLDER_LABEL"] else { return }
+        // A label's value may be empty.
+        let values: [Substring] = (pod["HOLDER_VALUES"] ?? "").split(separator: ",", omittingEmptySubsequences: false)
+        let label: String? = labels[key].flatMap { values.contains($0[...]) ? "\(key)=\($0)" : nil }
+        guard label != pod.unusedHolderLabel else { return }
+        try pod.write(label ?? "", to: PodEnvironment.holderLabelFile)
+        if let label { say("\(node) is mirror-only, so it retains nothing although retain.nodes selects \(label)") }
     }
 
     private func writeZone(in labels: [String: String]) throws -> Bool {

@@ -17,6 +17,8 @@ struct ProgramError: Error, CustomStringConvertible {
 package struct PodEnvironment: Sendable {
     /// The container `labels` writes the node's zone here.
     static let zoneFile: String = "/run/zone/zone"
+    /// The container `labels` of a mirror-only node writes the label here that selects the node as a holder too.
+    static let holderLabelFile: String = "/run/labels/holder"
     /// The containers `gate` and `agent` share this directory.
     private static let sharedDirectory: String = "/run/chunkd-doctor"
     private static let maxFileBytes: Int = 4 << 20
@@ -75,6 +77,12 @@ package struct PodEnvironment: Sendable {
     package var expectsZone: Bool { Directory.exists(root + "/run/zone") }
 
     package var zone: String? { text(of: Self.zoneFile) }
+
+    /// The label, as `KEY=VALUE`, that would make this mirror-only node a holder.
+    package var unusedHolderLabel: String? { text(of: Self.holderLabelFile) }
+
+    /// The time from SIGTERM until the agent is killed. The default is that of chunkd.service.
+    package var gracePeriod: Duration { .seconds((try? number("GRACE_SECONDS", in: 0...Int(Int32.max))) ?? 30) }
 
     /// Where the container `relay` of a mirror-only node expects the mirror.
     package var mirrorSocket: String? { self["MIRROR_SOCKET"] }

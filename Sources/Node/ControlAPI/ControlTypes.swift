@@ -163,6 +163,10 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var blobs: [BlobSummary]
     /// Unix time of the last mount or read, in seconds; nil when unknown.
     package var lastUsedUnixSeconds: Double?
+    /// True if this node has the image only as a holder; nil otherwise.
+    package var retained: Bool?
+    /// On a holder, further references by which other nodes have used the image. A tag may have moved since.
+    package var offeredReferences: [String]?
 
     package init(
         manifestDigest: Digest, references: [String], mounted: Bool, tainted: Bool, pinned: Bool, quarantined: Bool,

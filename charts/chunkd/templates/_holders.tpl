@@ -12,6 +12,27 @@ pool
 {{- get (dict "pool" (print $name "-retain") "all" (printf "%s,%s-control-plane" $name $name)) (include "chunkd.holders" .) -}}
 {{- end -}}
 
+{{/* What both mirror.nodes and retain.nodes select: values of a common label, and the nodes that the chart can see. */}}
+{{- define "chunkd.inBothPools" -}}
+{{- $pools := fromYaml (include "chunkd.pools" .) -}}
+{{- $found := list -}}
+{{- if and $pools.mirror $pools.retain -}}
+{{- if eq $pools.mirror.key $pools.retain.key -}}
+{{- range $pools.retain.values -}}
+{{- if has . $pools.mirror.values }}{{ $found = append $found (printf "%s=%s" $pools.retain.key .) }}{{ end -}}
+{{- end -}}
+{{- else -}}
+{{- range (lookup "v1" "Node" "" "").items -}}
+{{- $labels := .metadata.labels | default dict -}}
+{{- if and (has (index $labels $pools.mirror.key) $pools.mirror.values) (has (index $labels $pools.retain.key) $pools.retain.values) -}}
+{{- $found = append $found .metadata.name -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- join ", " $found | abbrev 400 -}}
+{{- end -}}
+
 {{/* See docs/internals/formats/identity.md, "Holders". */}}
 {{- define "chunkd.holderRole" -}}holder.chunkd.invalid{{- end -}}
 

@@ -5,6 +5,7 @@
 {{- $placement := include "chunkd.placement" (set . "rules" $rules) }}
 {{- $retains := or (eq $pool "retain") (not (fromYaml (include "chunkd.pools" .root)).retain) }}
 {{- $isHolder := and $retains (ne $pool "mirror") (include "chunkd.holders" .root) }}
+{{- $otherHolders := and (eq $pool "mirror") (fromYaml (include "chunkd.pools" .root)).retain }}
 {{- if eq $pool "mirror" }}{{ include "chunkd.enterMirrorPool" . }}{{ end }}
 {{- $isControlPlane := .isControlPlane }}
 {{- with .root }}
@@ -117,6 +118,7 @@ spec:
           {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             {{- include "chunkd.startEnv" . | nindent 12 }}
+            - {name: GRACE_SECONDS, value: {{ .Values.terminationGracePeriodSeconds | int64 | quote }}}
             {{- if and $is.peers (not (dig "cluster" "advertise" "" .Values.chunkd)) }}
             - {name: ADVERTISE_PORT, value: {{ include "chunkd.peerPort" . | quote }}}
             {{- end }}
@@ -227,6 +229,10 @@ spec:
             {{- end }}
             {{- if $fromNode }}
             - {name: LABEL, value: {{ .Values.zone.label | quote }}}
+            {{- end }}
+            {{- with $otherHolders }}
+            - {name: HOLDER_LABEL, value: {{ quote .key }}}
+            - {name: HOLDER_VALUES, value: {{ join "," .values | quote }}}
             {{- end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.gate.resources | nindent 12 }}

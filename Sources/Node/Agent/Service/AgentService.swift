@@ -207,7 +207,10 @@ package final class AgentService: ControlService {
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
         let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) : []
         let bypass: [DoctorCheck] = bypassedPulls.check.map { [$0] } ?? []
-        return DoctorReply(checks: await installer + bypass + examiner.examine().checks + remote + hub + reach)
+        let pools: [DoctorCheck] =
+            status.pod.unusedHolderLabel.map { [ClusterDoctor.mirrorOnlyHolder(label: $0)] } ?? []
+        let own: [DoctorCheck] = await examiner.examine().checks
+        return DoctorReply(checks: await installer + bypass + own + pools + remote + hub + reach)
     }
     package func peers() async throws -> PeersReply { cluster?.peers() ?? PeersReply(enabled: false) }
     package func faults() async throws -> FaultsReply { try await answering(diagnostics.faults) }

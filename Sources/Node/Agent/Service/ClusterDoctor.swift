@@ -42,6 +42,14 @@ enum ClusterDoctor {
         return DoctorCheck(name: "holder", status: .ok, found: found)
     }
 
+    /// For a node that both of the chart's pools select.
+    static func mirrorOnlyHolder(label: String) -> DoctorCheck {
+        DoctorCheck(
+            name: "holder", status: .warn,
+            found: "retain.nodes selects this node by \(label), but it is mirror-only and retains nothing",
+            advice: "remove the node from mirror.nodes, or select other nodes with retain.nodes")
+    }
+
     /// Release 0.1.0 counted only chunks under these names. It is no warning, since nothing on the node would clear one.
     private static let peerBytes = DoctorCheck(
         name: "peer bytes", status: .ok,

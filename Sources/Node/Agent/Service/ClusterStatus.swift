@@ -32,10 +32,8 @@ struct ClusterStatus: Sendable {
             // Read first, so that an entry is never ready while its image appears incomplete.
             let preheat: PreheatReport = images.preheat.report
             var stat: StatReply = await status.stat(preheat: preheat)
-            let names: [Digest: [String]] = await images.retention?.names() ?? [:]
             for (number, image) in stat.images.enumerated() {
-                let offered: [String] = names[image.manifestDigest] ?? []
-                stat.images[number].references += offered.filter { !image.references.contains($0) }
+                stat.images[number].references += image.offeredReferences ?? []
             }
             var local = LocalStatus(
                 stat: stat, preheat: preheat.images, freeBytes: free,

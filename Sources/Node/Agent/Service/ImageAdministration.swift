@@ -39,7 +39,11 @@ struct ImageAdministration {
 
     func removeImage(_ request: RemoveImageRequest) async throws -> RemoveImageReply {
         try await images.sync.waitUntilSynced()
-        let digest = try await images.resolver.storedDigest(request.reference)
+        let digest: Digest
+        do { digest = try await images.resolver.storedDigest(request.reference) } catch {
+            guard let offered: Digest = try await images.manifest(offeredAs: request.reference) else { throw error }
+            digest = offered
+        }
         let freed = try await images.evictor.removeOnRequest(digest, name: request.reference)
         return RemoveImageReply(reference: request.reference, manifestDigest: digest, freedBytes: freed)
     }

@@ -56,7 +56,16 @@ final class NodeStatus: Sendable {
         if let soleMirror { return soleMirror.images }
         let list = try await gate.list()
         let snapshot = await fetchQueue.snapshot()
-        return await images.queries.summaries(list, quarantined: Set(snapshot.quarantined.map(\.blob)))
+        var found: [ImageSummary] = await images.queries.summaries(
+            list, quarantined: Set(snapshot.quarantined.map(\.blob)))
+        let retained: Set<Digest> = await images.table.retained
+        let names: [Digest: [String]] = await images.retention?.names() ?? [:]
+        for (number, image) in found.enumerated() {
+            let offered: [String] = names[image.manifestDigest, default: []].filter { !image.references.contains($0) }
+            found[number].offeredReferences = offered.isEmpty ? nil : offered
+            found[number].retained = retained.contains(image.manifestDigest) && !image.mounted ? true : nil
+        }
+        return found
     }
 
     /// What to report when `stat` does not return in time. It waits for nothing.
@@ -112,9 +121,8 @@ final class NodeStatus: Sendable {
         reply.images = (try? await summaries()) ?? []
         reply.graduatedBlobs = UInt64(reply.images.flatMap(\.blobs).count(where: \.fullyCached))
         // The shares of other holders are no saving.
-        let retained: Set<Digest> = await images.table.retained
         var used: StatReply = reply
-        used.images.removeAll { retained.contains($0.manifestDigest) }
+        used.images.removeAll { $0.retained == true }
         reply = summarized(reply, preheat, adding: KernelDoctor.problems(counters))
         reply.traffic = traffic(used)
         return reply

@@ -24,6 +24,7 @@ struct ReadDiagnostics {
         let name: String = (try? Reference(request.subject)).map(ImageResolver.canonical) ?? request.subject
         if found == nil, images.dependencies.reports.leftToContainerd(name) == nil {
             found = await images.manifest(aliased: request.subject)
+            if found == nil { found = try await images.manifest(offeredAs: request.subject) }
         }
         let subject: String = found?.description ?? request.subject
         let image: ResolvedManifest? = try? await images.resolver.stored(subject)

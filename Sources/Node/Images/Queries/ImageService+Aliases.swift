@@ -1,5 +1,6 @@
 import ChunkCore
 import Concurrency
+import ControlAPI
 import ImageState
 import LinuxSystem
 import OCISpec
@@ -39,6 +40,20 @@ extension ImageService {
         return await dependencies.disk.run { [content = dependencies.content] in
             manifests.first { content.listing(of: $0)?.files.contains(.config(digest)) == true }
         }
+    }
+
+    /// The image on this holder that other nodes have used under this reference. Nothing verifies their names, so no
+    /// mount or pull may depend on this. Throws `conflict` if a tag has stood for several.
+    @ImageActor
+    package func manifest(offeredAs text: String) throws(AgentError) -> Digest? {
+        guard let name: String = (try? Reference(text))?.canonical else { return nil }
+        let names: [Digest: [String]] = retention?.names() ?? [:]
+        let found: [Digest] = names.filter { table.states[$0.key] != nil && $0.value.contains(name) }.keys.sorted()
+        guard found.count > 1 else { return found.first }
+        throw AgentError(
+            .conflict,
+            "\(text) has stood for \(found.count) retained images: name one by its digest, such as \(found[0].short). "
+                + "chunkctl images lists them")
     }
 
     /// chunkgate gives containerd a retained image without a request to this agent, which so never learns the tag.

@@ -66,6 +66,8 @@ final class HeldImages {
     /// The delays while an index may be under way, for `indexAttempts`, and after any other failure.
     private static let indexBackoff = Backoff(first: .seconds(1), limit: .seconds(10))
     private static let backoff = Backoff(first: .seconds(5), limit: .seconds(1800), jitter: 0.2)
+    /// The longest delay after an outage, while a node has the image and may vanish with it.
+    private static let outageDelay: Duration = .seconds(45)
 
     var entries: [Digest: Entry] = [:]
     /// By layer id, one bit for each segment that this node has begun to hold. Other resident chunks are its own cache.
@@ -138,6 +140,15 @@ final class HeldImages {
         if offer.residentChunks == 0, offer.traceChunks > 0, peer != peers.own.name { entry.traceHolder = peer }
         entries[offer.manifest] = entry
         changes.wake()
+    }
+
+    /// Looks for these images' indexes within a second, however long they have been missing.
+    func expectIndexes(of images: [Digest]) {
+        for image in images.prefix(Self.maxImages) {
+            guard let entry = entries[image], entry.obstacle == .noIndex else { continue }
+            entries[image]?.retryAt = min(entry.retryAt, .now + .seconds(1))
+            changes.wake()
+        }
     }
 
     /// Follows the gate's images, keeps the limits, and begins the attempts that are due.
@@ -272,6 +283,10 @@ final class HeldImages {
             entries[image]?.failures += 1
             entries[image]?.retryAt =
                 .now + (isAwaited ? Self.indexBackoff : Self.backoff).delay(afterFailures: entry.failures + 1)
+            if reason == .unavailable, !entry.sources.isEmpty, .now < entry.usedAt + Self.lifetime {
+                let due: ContinuousClock.Instant = entries[image]?.retryAt ?? .now
+                entries[image]?.retryAt = min(due, .now + Self.outageDelay)
+            }
             guard reason != entry.obstacle, !Task.isCancelled else { return }
             opener.dependencies.logger.info(
                 "an image is not retained yet",

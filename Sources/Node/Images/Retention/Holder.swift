@@ -75,6 +75,7 @@ final class Holder {
 
     func answer(_ request: RetentionRequest, from peer: NodeName) -> RetentionReply {
         for offer in request.offers { images.take(offer, from: peer) }
+        images.expectIndexes(of: request.indexing ?? [])
         var reply = RetentionReply()
         for image in request.images + request.offers.map(\.manifest) {
             reply.states[image.hex] = images.obstacle(to: image)?.rawValue ?? RetentionReply.held

@@ -29,6 +29,12 @@ struct HolderContact {
         return RetentionProgress.Reason(rawValue: answer.state) ?? .unavailable
     }
 
+    /// The same, but a share of the image as it was offered earlier is enough.
+    func obstacle(toShareOf offer: RetentionOffer) -> RetentionProgress.Reason? {
+        let isHeld: Bool = inventory != nil && answers[offer.manifest]?.state == RetentionReply.held
+        return isHeld ? nil : obstacle(to: offer)
+    }
+
     /// - Parameter offers: the most recently used first.
     func request(for offers: [RetentionOffer], wantsAllLayers: Bool, now: Duration) -> RetentionRequest {
         var request = RetentionRequest()

@@ -70,6 +70,8 @@ struct RetentionRequest: Codable, Sendable {
     var images: [Digest] = []
     /// The part of the inventory that is wanted; nil for all.
     var layers: [Digest]?
+    /// Offers in the state `no_index` whose index the sender expects at any moment.
+    var indexing: [Digest]?
 }
 
 struct RetentionReply: Codable, Sendable {

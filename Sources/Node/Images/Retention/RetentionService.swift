@@ -21,6 +21,9 @@ package final class RetentionService {
     /// The same while no holder is copying. It covers the takeover of a failing holder's share.
     private nonisolated static let idleTimeout: Duration = .seconds(45)
 
+    /// The longest interval between requests while a caller waits, in a cluster of any size.
+    private static let awaitedInterval: Duration = .seconds(2)
+
     /// Whether the holders may learn of private images.
     package private(set) var areHoldersCertified: Bool = false
     /// Nil without a budget.
@@ -134,7 +137,7 @@ package final class RetentionService {
                 Self.timeout(
                     for: progress(of: offer.manifest).reason,
                     isActive: contacts.values.contains { $0.obstacle(to: offer) == .copying },
-                    expectsIndex: hasIndexer && used.expectsIndex(of: offer.manifest))
+                    expectsIndex: expectsIndex(of: offer))
             }
             let wait: Duration = admitted?.isHandedOver == false ? Self.stallTimeout : waits.max() ?? .zero
             if contacts.isEmpty || .now >= advancedAt + wait {
@@ -154,6 +157,39 @@ package final class RetentionService {
         default: .zero
         }
     }
+
+    /// Waits while other holders are about to get the first copy of an image that this node uses. Unlike in a drain, a
+    /// holder keeps its share, since most agents that stop are back within seconds. The caller limits the time.
+    /// - Parameter report: gets the number of those images whenever it changes.
+    package func handOver(report: @Sendable (Int) -> Void) async {
+        waiters += 1
+        defer { waiters -= 1 }
+        var reported: Int = 0
+        repeat {
+            await update()
+            let pending: Int = used.offers.values.count { offer in
+                offers[offer.manifest] != nil
+                    && Self.isWorthWaiting(
+                        copies: progress(of: offer.manifest).copies,
+                        obstacles: contacts.values.map { $0.obstacle(toShareOf: offer) },
+                        expectsIndex: expectsIndex(of: offer))
+            }
+            if exchange(&reported, with: pending) != pending { report(pending) }
+            if pending == 0 { return }
+        } while (try? await Task.sleep(for: Self.tick / 4)) != nil
+    }
+
+    /// Whether an agent that stops should wait for an image. Holders make the second copy from each other.
+    /// - Parameter obstacles: one for each other holder.
+    nonisolated static func isWorthWaiting(copies: Int, obstacles: [RetentionProgress.Reason?], expectsIndex: Bool)
+        -> Bool
+    {
+        if copies > 0, obstacles.contains(nil) { return false }
+        // A holder that has its share of the indexed layers may still get the others.
+        return obstacles.contains { $0 == .copying || expectsIndex && ($0 == .noIndex || $0 == nil) }
+    }
+
+    private func expectsIndex(of offer: RetentionOffer) -> Bool { hasIndexer && used.expectsIndex(of: offer.manifest) }
 
     private func update() async {
         let selection: HolderSelection = cluster.retention.selection()
@@ -184,7 +220,8 @@ package final class RetentionService {
         await updateStatuses()
         guard holder != nil || !offers.isEmpty else { return }
         // Even if all nodes pull at once, a holder gets about 100 requests per second.
-        let least: Duration = max(Self.tick / 2, holder == nil ? .milliseconds(10) * cluster.memberCount : .zero)
+        var least: Duration = max(Self.tick / 2, holder == nil ? .milliseconds(10) * cluster.memberCount : .zero)
+        if waiters > 0 { least = min(least, Self.awaitedInterval) }
         let idle: Duration = max(least, holder == nil ? Self.idleInterval.other : Self.idleInterval.holder)
         let isBusy: Bool =
             waiters > 0 || holder?.awaitsTurn == true || statuses.values.contains { $0.reason == .copying }
@@ -193,11 +230,13 @@ package final class RetentionService {
         // A concurrent update may have added contacts that must not see these offers.
         for name in holders.map(\.name) {
             guard let contact = contacts[name], !contact.isAsking else { continue }
-            let request: RetentionRequest = contact.request(for: newest, wantsAllLayers: holder != nil, now: now)
+            var request: RetentionRequest = contact.request(for: newest, wantsAllLayers: holder != nil, now: now)
+            request.indexing = newest.filter { expectsIndex(of: $0) && contact.obstacle(to: $0) == .noIndex }
+                .map(\.manifest)
             let isUrgent: Bool = !request.offers.isEmpty || contact.inventory == nil
             if let last = contact.askedAt, now < last + (isUrgent ? least : interval) { continue }
             contacts[name]?.isAsking = true
-            Task {
+            Task { [request] in
                 let reply: RetentionReply? = await send(request, to: name)
                 guard contacts[name]?.boot == contact.boot else { return }
                 contacts[name]?.note(reply, to: request, sentAt: now)

@@ -104,7 +104,7 @@ enum ImagesText {
     static func table(_ images: [ImageSummary], preheated: Set<Digest> = []) -> String {
         let rows: [[String]] = images.map { image in
             [
-                name(image.references), image.manifestDigest.short,
+                name(references(of: image)), image.manifestDigest.short,
                 state(of: image) + (preheated.contains(image.manifestDigest) ? ", preheated" : ""),
                 Table.bytes(image.rawBytes),
                 Table.bytes(image.residentBytes), Table.percent(image.residentBytes, of: image.rawBytes),
@@ -112,6 +112,12 @@ enum ImagesText {
         }
         return Table.render(
             header: ["IMAGE", "DIGEST", "STATE", "SIZE", "CACHED", "%"], rows: rows, right: [3, 4, 5])
+    }
+
+    /// A holder opens an image by its digest, which has a column of its own, so the names of other nodes replace that.
+    private static func references(of image: ImageSummary) -> [String] {
+        guard let offered: [String] = image.offeredReferences else { return image.references }
+        return image.references.filter { !$0.hasSuffix("@\(image.manifestDigest)") } + offered
     }
 
     /// The first reference, and the number of others. A model's pinned reference counts only if it has no other name.
@@ -140,7 +146,7 @@ enum ImagesText {
         if image.tainted { return "TAINTED" }
         if image.quarantined { return "QUARANTINED" }
         let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.fullyCached)
-        return (image.mounted ? "mounted" : "cached") + (complete ? ", complete" : "")
-            + (image.pinned ? ", pinned" : "")
+        let use: String = image.mounted ? "mounted" : image.retained == true ? "retained" : "cached"
+        return use + (complete ? ", complete" : "") + (image.pinned ? ", pinned" : "")
     }
 }
