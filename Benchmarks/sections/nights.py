@@ -5,6 +5,7 @@ import functools
 import http.client
 import subprocess
 from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 
 import foresight
@@ -146,21 +147,26 @@ class Nights(FleetRollouts):
             self.totals.update(morning_starts=1, from_holders=is_kept)
             if not is_kept:
                 rig.say(f"   {build.image.reference} needed the registry")
-        with self.phase("refusals"):
-            for build in builds:
-                if build.image.repository.startswith("private/"):
-                    self.request_without_access(build)
+        private = [build for build in builds if build.image.repository.startswith("private/")]
+        with self.phase("refusals"), ThreadPoolExecutor(NODES) as pool:
+            for granted in pool.map(self.request_without_access, private):
+                self.totals.update(requests_without_access=len(granted), granted_without_access=sum(granted))
 
-    def request_without_access(self, build: Build) -> None:
-        """On a stable node and a worker whose containerd lacks the image. A public repository has its manifest, but no layer."""
-        image, content = build.image, self.registry.content
-        content["copy"] = {name: content[image.repository][name] for name in (image.manifest, image.config)}
-        references = [image.reference, *(f"{self.registry.host}/{name}@{image.manifest}" for name in (image.repository, "copy"))]
+    def request_without_access(self, build: Build) -> list[bool]:
+        """Whether each request succeeds, on a stable node and on a worker whose containerd lacks the image.
+
+        The public image only names the layers. It has a manifest of its own, since peers take the private one as proof of access.
+        """
+        image, public = build.image, self.registry.push(f"public-{build.image.tag}:1", build.image.layers)
+        for layer in image.layers:
+            del self.registry.content[public.repository][layer.digest]
+        references = [image.reference, f"{self.registry.host}/{image.repository}@{image.manifest}", public.reference]
+        granted: list[bool] = []
         for node in (self.stable[self.day % STABLE_NODES], self.nodes[(build.places[0] + POOL_SIZE) % NODES]):
-            granted = [*(pulls_without_secret(node, reference) for reference in references), serves_without_secret(node, image)]
-            self.totals.update(requests_without_access=len(granted), granted_without_access=sum(granted))
-            if any(granted):
-                rig.say(f"   {node.name} gave away {image.reference}: {granted}")
+            granted += [*(pulls_without_secret(node, reference) for reference in references), serves_without_secret(node, image)]
+        if any(granted):
+            rig.say(f"   {image.reference} was given away: {granted}")
+        return granted
 
     def night(self, loses_indexes: bool) -> None:
         self.replace_workers(range(NODES))
