@@ -1,5 +1,6 @@
 """Workers that go without `chunkctl drain`, and what a holder says about the images that they leave."""
 
+import contextlib
 import json
 import signal
 
@@ -10,7 +11,7 @@ from fleet.scene import equal
 pytestmark = pytest.mark.long
 # The chart's terminationGracePeriodSeconds.
 GRACE_SECONDS = 30
-WAITS = "handing over to the holders"
+WAITS, GIVES_UP = "handing over to the holders", "the grace period is ending"
 
 
 def terminate(node):
@@ -25,10 +26,6 @@ def check_exit(agent):
     agent.forget()
 
 
-def await_handover(node):
-    rig.until(GRACE_SECONDS, f"{node.name} waits for the holders", lambda: WAITS in node.log("chunkd"))
-
-
 def test_sigterm_right_after_the_pull(pools):
     holders, worker, image = pools.add_holders(2), pools.add(), pools.app()
     worker.containerd.pull(image)
@@ -37,42 +34,46 @@ def test_sigterm_right_after_the_pull(pools):
     pools.check_morning(image)
 
 
-def test_sigterm_before_the_upload_to_the_indexer(pools):
-    pools.add_holders(1)
-    worker, image = pools.add(), pools.app(mebibytes=4)
-    pools.indexer.process.child.send_signal(signal.SIGSTOP)
+@contextlib.contextmanager
+def handover_without_index(pools, worker, image):
+    """The worker gets SIGTERM after its pull, while the indexer is frozen. Yields the agent's process."""
+    indexer = pools.indexer.process.child
+    indexer.send_signal(signal.SIGSTOP)
     try:
         worker.containerd.pull(image)
         agent = terminate(worker)
-        await_handover(worker)
+        rig.until(GRACE_SECONDS, "the worker waits for the holders", lambda: WAITS in worker.log("chunkd"))
+        yield agent
     finally:
-        pools.indexer.process.child.send_signal(signal.SIGCONT)
+        indexer.send_signal(signal.SIGCONT)
+
+
+def test_sigterm_before_the_upload_to_the_indexer(pools):
+    pools.add_holders(1)
+    image = pools.app(mebibytes=4)
+    with handover_without_index(pools, pools.add(), image) as agent:
+        assert agent.child.poll() is None
     check_exit(agent)
     pools.night()
     pools.check_morning(image)
 
 
 def test_pods_work_until_the_grace_period_ends(pools):
-    """The holder never answers, so the agent uses all of its time."""
-    (holder,), worker = pools.add_holders(1), pools.add()
-    image, later = pools.app(mebibytes=1), pools.app("later", 1)
-    with holder.agent_frozen():
-        worker.containerd.pull(image)
-        agent = terminate(worker)
-        await_handover(worker)
-        pools.run(worker, later)
+    pools.add_holders(1)
+    worker = pools.add()
+    with handover_without_index(pools, worker, pools.app(mebibytes=1)) as agent:
+        pools.run(worker, pools.app("later", 1))
         check_exit(agent)
+    assert GIVES_UP in worker.log("chunkd")
 
 
 def test_sigint_ends_the_handover(pools):
-    (holder,), worker = pools.add_holders(1), pools.add()
-    with holder.agent_frozen():
-        worker.containerd.pull(pools.app(mebibytes=1))
-        agent = terminate(worker)
-        await_handover(worker)
+    pools.add_holders(1)
+    worker = pools.add()
+    with handover_without_index(pools, worker, pools.app(mebibytes=1)) as agent:
         agent.child.send_signal(signal.SIGINT)
         check_exit(agent)
-    assert "the grace period is ending" not in worker.log("chunkd")
+    assert GIVES_UP not in worker.log("chunkd")
 
 
 @pytest.mark.parametrize("holders", [0, 2])
