@@ -11,6 +11,15 @@ import Testing
         #expect(try await ChunkctlRun.run("--help").output.hasPrefix("OVERVIEW: Start containers before their images"))
     }
 
+    @Test func aRetainedImageIsListedUnderItsTag() throws {
+        let digest: Digest = try #require(Digest(hex: String(repeating: "ab", count: 32)))
+        var image = ImageSummary(
+            manifestDigest: digest, references: ["r.example/a@\(digest)"], mounted: false, tainted: false,
+            pinned: false, quarantined: false, mountPath: "", bootstrapBytes: 1, blobs: [])
+        (image.retained, image.offeredReferences) = (true, ["r.example/a:1"])
+        #expect(ImagesText.table([image]).contains("r.example/a:1  \(digest.short)  retained"))
+    }
+
     @Test func statShowsOneShareFromPeersAndNoInternalCounters() {
         var stat = StatReply()
         stat.gateConnected = true

@@ -41,6 +41,14 @@ enum ClusterDoctor {
         return DoctorCheck(name: "holder", status: .ok, found: found)
     }
 
+    /// For a node that both of the chart's pools select.
+    static func mirrorOnlyHolder(label: String) -> DoctorCheck {
+        DoctorCheck(
+            name: "holder", status: .warn,
+            found: "retain.nodes selects this node by \(label), but it is mirror-only and retains nothing",
+            advice: "remove the node from mirror.nodes, or select other nodes with retain.nodes")
+    }
+
     private static func summary(_ members: [PeerSummary]) -> String {
         let live: [PeerSummary] = members.filter { $0.state != "dead" && $0.state != "left" }
         guard live.count > 1 else { return "this is the only node" }
