@@ -12,9 +12,11 @@ import Testing
         throws -> [ListedImage]
     {
         try numbers.map { number in
-            ListedImage(
-                manifest: try digest(number), repository: name, lastUsed: UInt64(60 * number),
-                layers: try (0..<layers).map { WireID(try digest(number * layers + $0)) }, state: state)
+            let image = RetainedImage(
+                id: WireID(try digest(number)), repository: RetainedLayer.repository(named: name),
+                lastUsed: UInt64(60 * number), layers: try (0..<layers).map { WireID(try digest(number * layers + $0)) }
+            )
+            return ListedImage(manifest: try digest(number), image: image, state: state)
         }
     }
 
@@ -34,6 +36,16 @@ import Testing
         let quiet = try images(0..<1, .open, of: "quiet")
         try expect(quiet + images(1..<1025, .open), drops: [1])
         try expect(quiet + images(20_000..<21_024, .open), drops: [0])
+    }
+
+    @Test func aMembersImagesInManyRepositoriesLeaveRoomForOthers() throws {
+        let flood = try (1..<1025).map { number in
+            let id = WireID(try digest(number))
+            let image = RetainedImage(
+                id: id, repository: UInt64(number), member: 1, lastUsed: UInt64(60 * number), layers: [id])
+            return ListedImage(manifest: try digest(number), image: image, state: .open)
+        }
+        try expect(images(0..<1, .open) + flood, drops: [1])
     }
 
     @Test func theLayersFitIntoAnInventory() throws { try expect(images(0..<65, .open, layers: 64), drops: [0]) }

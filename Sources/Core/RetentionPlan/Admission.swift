@@ -1,96 +1,195 @@
 import ChunkCore
 
-/// Whether the cluster retains a layer. The raw value is part of the inventory.
-enum Verdict: UInt8, Sendable {
-    /// No holder that stays may pull the layer.
-    case noHolder = 0
-    case oneCopy = 1
-    case twoCopies = 2
-    case tooLarge = 3
-    case budgetFull = 4
+/// Decides which images fit into the budgets, and which of their layers get a second copy
+/// (docs/internals/formats/placement.md, "Which images are retained").
+struct Admission {
+    struct Decision {
+        /// The index of the image.
+        let image: Int
+        let isAdmitted: Bool
+        /// Whether it outranks the second copies of other images.
+        let isCurrent: Bool
+    }
 
-    var copies: Int { self == .twoCopies ? 2 : self == .oneCopy ? 1 : 0 }
-}
-
-/// A layer that some holder lists.
-struct Candidate {
-    var layer: RetainedLayer
-    /// The holders that may keep it, as indices.
-    var eligible: [Int]
-    /// The segments of each holder, including holders that are draining or away.
-    var held: [SegmentSet]
-
-    /// The segments with fewer copies than that on eligible holders.
-    func lacking(_ copies: Int) -> SegmentSet { layer.allSegments.lacking(copies, in: eligible.lazy.map { held[$0] }) }
-}
-
-/// Decides which layers fit into the budgets. The others are evicted as a whole.
-enum Admission {
-    /// A layer counts as this much older if newer layers of its repository fill the cluster, and proportionally less
-    /// for a part of it. So a flood of builds evicts its own older builds first, yet an unused repository ages out.
-    static let floodPenaltySeconds: Double = 7 * 86_400
     /// An eighth of an inventory stays free for new layers.
     static let maxLayers = Inventory.maxLayers / 8 * 7
-    /// The part of the budgets that is filled. The rest absorbs uneven shares, and the share of a lost holder.
+    /// The part of the budgets that is filled. The rest absorbs uneven shares, and new data until room is made for it.
     static let fill = 0.9
+    /// The part that stays free besides when a layer gets its second copy back, so that it does not soon lose it again.
+    private static let margin = 0.1
 
-    /// One verdict per candidate. The candidates are in the order of `prioritized`.
-    static func verdicts(for candidates: [Candidate], capacities: [UInt64]) -> [Verdict] {
-        var free = capacities.map { Double($0) * fill }
-        var layers = 0
-        return candidates.map { candidate in
-            let verdict = layers < maxLayers ? admit(candidate, capacities: capacities, free: &free) : .budgetFull
-            if verdict.copies > 0 { layers += 1 }
-            return verdict
+    /// One per candidate.
+    private(set) var verdicts: [Verdict]
+    /// Beginning with the image that is evicted last.
+    private(set) var decisions: [Decision] = []
+
+    private let candidates: [Candidate]
+    private let images: [CandidateImage]
+    private let capacities: [UInt64]
+    private var room: Room
+    private var shares: Shares
+    /// Per candidate, what each holder was charged for it.
+    private var charges: [[Double]]
+    private var layerCount = 0
+    /// The members whose current images exceed their share.
+    private var flooders: Set<UInt64> = []
+
+    static func decide(_ candidates: [Candidate], _ images: [CandidateImage], capacities: [UInt64]) -> Admission {
+        let available: [Int] = images.indices.filter { images[$0].isAvailable }
+        let first = Admission(candidates, images, capacities, successors: available, distrusted: [])
+        // An image that is refused must not supersede others, and neither must a member's flood.
+        let refused = Set(first.decisions.filter { $0.isCurrent && !$0.isAdmitted }.map(\.image))
+        if refused.isEmpty, first.flooders.isEmpty { return first }
+        return Admission(
+            candidates, images, capacities, successors: available.filter { !refused.contains($0) },
+            distrusted: first.flooders)
+    }
+
+    private init(
+        _ candidates: [Candidate], _ images: [CandidateImage], _ capacities: [UInt64], successors: [Int],
+        distrusted: Set<UInt64>
+    ) {
+        (self.candidates, self.images, self.capacities) = (candidates, images, capacities)
+        verdicts = candidates.map { $0.eligible.isEmpty ? .noHolder : .budgetFull }
+        charges = Array(repeating: [], count: candidates.count)
+        room = Room(capacities)
+        shares = Shares(of: [room.total, Double(Self.maxLayers)])
+        let described: [RetainedImage] = images.map(\.image)
+        let isOutdated: [Bool] = Ranking.outdated(described, successors: successors, distrusted: distrusted)
+        let order: [Int] = Ranking.byUse(described)
+        let current: [Int] = order.filter { images[$0].isAvailable && !isOutdated[$0] }
+
+        admitFairly(current.filter { described[$0].supply != .stable }, isCurrent: true)
+        admitFairly(current.filter { described[$0].supply == .stable }, isCurrent: true)
+        addSecondCopies()
+        flooders = shares.exceeded
+        admitFairly(order.filter { images[$0].isAvailable && isOutdated[$0] }, isCurrent: false)
+        admitFairly(order.filter { !images[$0].isAvailable }, isCurrent: false)
+        addSecondCopies()
+    }
+
+    private mutating func admitFairly(_ order: [Int], isCurrent: Bool) {
+        var waiting: [Int] = order
+        for round in Shares.Round.allCases {
+            waiting = waiting.filter { index in
+                let new: [Int] = images[index].layers.filter { verdicts[$0].copies == 0 && verdicts[$0] != .noHolder }
+                let cost: Shares.Cost = [new.reduce(0) { $0 + Double(candidates[$1].layer.bytes) }, Double(new.count)]
+                guard shares.allows(images[index].image, cost, in: round) else { return true }
+                // What no node has and no holder has open cannot come back.
+                let mayExist: Bool = images[index].isAvailable || !images[index].sites.isEmpty
+                let isAdmitted: Bool = mayExist && admit(new, isCurrent: isCurrent)
+                if isAdmitted { shares.charge(images[index].image, cost) }
+                if !isAdmitted, !wouldFitAlone(images[index].layers) {
+                    for layer in new { verdicts[layer] = .tooLarge }
+                }
+                decisions.append(Decision(image: index, isAdmitted: isAdmitted, isCurrent: isCurrent))
+                return false
+            }
         }
     }
 
-    /// The candidates, beginning with the one that is evicted last.
-    static func prioritized(_ candidates: [Candidate], capacities: [UInt64]) -> [Candidate] {
-        let layers = candidates.map(\.layer)
-        let capacity = capacities.reduce(0) { $0 + Double($1) } / 2
-        var times = layers.map { Double($0.lastUsed) }
-        func newestFirst() -> [Int] {
-            layers.indices.sorted { (times[$1], layers[$0].id) < (times[$0], layers[$1].id) }
+    /// Admits all of these layers, or changes nothing.
+    private mutating func admit(_ layers: [Int], isCurrent: Bool) -> Bool {
+        guard layerCount + layers.count <= Self.maxLayers else { return false }
+        var left: Room = room
+        var taken: [(layer: Int, verdict: Verdict, charges: [Double])] = []
+        for layer in layers {
+            let candidate: Candidate = candidates[layer]
+            let verdict: Verdict = candidate.dictated ?? judge(candidate, in: left, isCurrent: isCurrent)
+            guard verdict.copies > 0 else { return false }
+            taken.append((layer, verdict, left.charge(candidate, copies: verdict.copies)))
         }
-        var repositories: [UInt64: (time: UInt64, newerBytes: Double, bytes: Double)] = [:]
-        for index in newestFirst() {
-            let layer = layers[index]
-            var use = repositories[layer.repository] ?? (layer.lastUsed, 0, 0)
-            // The layers of one image do not count against each other.
-            if layer.lastUsed != use.time { use.newerBytes = use.bytes }
-            use.time = layer.lastUsed
-            use.bytes += Double(layer.bytes)
-            repositories[layer.repository] = use
-            times[index] -= floodPenaltySeconds * use.newerBytes / max(capacity, 1)
-        }
-        return newestFirst().map { candidates[$0] }
+        room = left
+        layerCount += layers.count
+        for item in taken { (verdicts[item.layer], charges[item.layer]) = (item.verdict, item.charges) }
+        return true
     }
 
-    private static func admit(_ candidate: Candidate, capacities: [UInt64], free: inout [Double]) -> Verdict {
-        guard let largest = candidate.eligible.max(by: { free[$0] < free[$1] }) else { return .noHolder }
+    /// The layers of current images get their second copies in a later step. It is not worth the traffic to take them
+    /// from other images, so those have both or go.
+    private func judge(_ candidate: Candidate, in room: Room, isCurrent: Bool) -> Verdict {
+        guard room.fits(candidate, copies: 1) else { return .budgetFull }
+        if isCurrent || candidate.isSingle { return .oneCopy }
+        if room.fits(candidate, copies: 2) { return .twoCopies }
+        return room.isUnmatched(for: candidate) || !Room(capacities).fits(candidate, copies: 2) ? .oneCopy : .budgetFull
+    }
+
+    private func wouldFitAlone(_ layers: [Int]) -> Bool {
+        var empty = Room(capacities)
+        for layer in layers where !candidates[layer].eligible.isEmpty {
+            guard empty.fits(candidates[layer], copies: 1) else { return false }
+            _ = empty.charge(candidates[layer], copies: 1)
+        }
+        return layers.count <= Self.maxLayers
+    }
+
+    /// Second copies that exist come first, so that they never make room for other second copies.
+    private mutating func addSecondCopies() {
+        var seen: Set<Int> = []
+        let layers: [Int] = decisions.filter(\.isAdmitted).flatMap { images[$0.image].layers }.filter {
+            verdicts[$0] == .oneCopy && candidates[$0].dictated == nil && seen.insert($0).inserted
+        }
+        let existing = Set(layers.filter { candidates[$0].hasDuplicates && !candidates[$0].isSingle })
+        let margin: Double = capacities.reduce(0) { $0 + Double($1) } * Self.margin
+        for layer in layers.filter(existing.contains) + layers.filter({ !existing.contains($0) }) {
+            let candidate: Candidate = candidates[layer]
+            var left: Room = room
+            left.refund(charges[layer])
+            guard left.fits(candidate, copies: 2) else { continue }
+            let charged: [Double] = left.charge(candidate, copies: 2)
+            if candidate.isSingle, left.total < margin { continue }
+            (room, verdicts[layer], charges[layer]) = (left, .twoCopies, charged)
+        }
+    }
+}
+
+/// The bytes that each holder has left, if layers were spread evenly.
+private struct Room {
+    private let capacities: [UInt64]
+    private var free: [Double]
+
+    init(_ capacities: [UInt64]) {
+        self.capacities = capacities
+        free = capacities.map { Double($0) * Admission.fill }
+    }
+
+    var total: Double { free.reduce(0, +) }
+
+    /// A holder takes only whole segments, and none twice.
+    func fits(_ candidate: Candidate, copies: Int) -> Bool {
         let size = Double(candidate.layer.bytes)
-        func fits(_ copies: Double, into room: [Double]) -> Bool {
-            candidate.eligible.reduce(0) { $0 + min(room[$1], size) } >= copies * size
+        let usable: Double = candidate.eligible.reduce(0) { sum, holder in
+            sum
+                + min(
+                    free[holder], size, Double(capacities[holder] - capacities[holder] % candidate.layer.segmentBytes))
         }
-        let empty = capacities.map { min(Double($0) * fill, Double($0 - $0 % candidate.layer.segmentBytes)) }
-        guard fits(1, into: empty) else { return .tooLarge }
-        let others = candidate.eligible.reduce(0) { $0 + ($1 == largest ? 0 : free[$1]) }
-        let verdict: Verdict
-        if fits(2, into: empty), fits(2, into: free) {
-            verdict = .twoCopies
-        } else if fits(1, into: free), !fits(2, into: empty) || free[largest] - others >= size {
-            // Two copies would never fit, or one holder has room that the others cannot match.
-            verdict = .oneCopy
-        } else {
-            return .budgetFull
-        }
-        // Holders are charged in proportion to their free bytes, but none for more than one copy.
-        let total = size * Double(verdict.copies)
-        let largestShare = min(size, total * free[largest] / (free[largest] + others))
+        return usable >= Double(copies) * size
+    }
+
+    /// Whether one holder has room for the layer that the others cannot match.
+    func isUnmatched(for candidate: Candidate) -> Bool {
+        let rooms: [Double] = candidate.eligible.map { free[$0] }
+        return 2 * (rooms.max() ?? 0) - rooms.reduce(0, +) >= Double(candidate.layer.bytes)
+    }
+
+    /// Holders are charged in proportion to their free bytes, but none for more than one copy. Returns the amounts.
+    mutating func charge(_ candidate: Candidate, copies: Int) -> [Double] {
+        var charges = [Double](repeating: 0, count: free.count)
+        guard let largest = candidate.eligible.max(by: { free[$0] < free[$1] }) else { return charges }
+        let size = Double(candidate.layer.bytes)
+        let total: Double = size * Double(copies)
+        let others: Double = candidate.eligible.reduce(0) { $0 + ($1 == largest ? 0 : free[$1]) }
+        let largestShare: Double = min(size, total * free[largest] / max(free[largest] + others, 1))
         for holder in candidate.eligible {
-            free[holder] -= holder == largest ? largestShare : (total - largestShare) * free[holder] / max(others, 1)
+            let amount: Double =
+                holder == largest ? largestShare : (total - largestShare) * free[holder] / max(others, 1)
+            charges[holder] = min(amount, free[holder])
+            free[holder] -= charges[holder]
         }
-        return verdict
+        return charges
+    }
+
+    mutating func refund(_ charges: [Double]) {
+        for (holder, amount) in charges.enumerated() { free[holder] += amount }
     }
 }

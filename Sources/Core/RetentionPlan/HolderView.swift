@@ -17,16 +17,53 @@ struct HolderView {
     /// Whether every holder has answered, or had the time to.
     var isComplete: Bool { !holders.contains { $0.isNew } }
 
-    var sites: [Placement.Site] {
+    var sites: [Assignment.Site] {
         holders.map {
             let capacity = $0.inventory?.isDraining == true ? 0 : $0.inventory?.budget ?? $0.holder.budget
-            return Placement.Site(holder: $0.holder, capacity: capacity, isOpen: $0.isPresent || $0.isNew)
+            return Assignment.Site(holder: $0.holder, capacity: capacity, isOpen: $0.isPresent || $0.isNew)
         }
+    }
+
+    /// Whether a holder of release 0.4.0 is present.
+    var hasOlderHolders: Bool { holders.contains(where: Self.isOlder) }
+
+    private static func isOlder(_ peer: HolderRoster.Peer) -> Bool { peer.isPresent && peer.inventory?.images == nil }
+
+    var candidates: (layers: [Candidate], images: [CandidateImage]) {
+        let (layers, positions) = self.layers
+        var images: [CandidateImage] = []
+        var places: [WireID: Int] = [:]
+        for (site, peer) in holders.enumerated() {
+            for var image in peer.inventory?.images ?? [] {
+                if !peer.isPresent { (image.supply, image.isInUse) = (.absent, false) }
+                let place = places[image.id] ?? images.count
+                if place == images.count {
+                    places[image.id] = place
+                    images.append(CandidateImage(image: image, layers: image.layers.compactMap { positions[$0] }))
+                } else if image.layers != images[place].image.layers {
+                    let known = Set(images[place].layers)
+                    images[place].layers += image.layers.compactMap { positions[$0] }.filter { !known.contains($0) }
+                }
+                images[place].image.merge(image)
+                if image.isOpen { images[place].sites.insert(site) }
+            }
+        }
+        // Release 0.4.0 lists no images.
+        let covered = Set(images.flatMap(\.layers))
+        for (index, layer) in layers.map(\.layer).enumerated() where !covered.contains(index) {
+            let image = RetainedImage(
+                id: layer.id, repository: layer.repository, lastUsed: layer.lastUsed, layers: [layer.id])
+            images.append(CandidateImage(image: image, layers: [index], sites: Set(holders.indices)))
+        }
+        for index in images.indices {
+            images[index].isComplete = images[index].layers.allSatisfy { layers[$0].isComplete }
+        }
+        return (layers, images)
     }
 
     /// The layers that some holder may pull, with their latest use. A holder that does not list a layer
     /// yet is eligible: otherwise the first holder to hear of a layer would download all of it.
-    var candidates: [Candidate] {
+    private var layers: (all: [Candidate], positions: [WireID: Int]) {
         let open = sites.enumerated().filter { $0.element.capacity > 0 }.map(\.offset)
         var positions: [WireID: Int] = [:]
         var candidates: [Candidate] = []
@@ -51,6 +88,12 @@ struct HolderView {
                     continue
                 }
                 candidates[position].held[index] = holding.held
+                if holding.verdict == .oneCopy { candidates[position].hadOneCopy = true }
+                if Self.isOlder(holders[index]), holding.verdict != .noHolder,
+                    holding.verdict.copies >= candidates[position].dictated?.copies ?? 0
+                {
+                    candidates[position].dictated = holding.verdict
+                }
                 if (layer.lastUsed, layer.repository) > (known.lastUsed, known.repository) {
                     candidates[position].layer = layer
                 }
@@ -59,7 +102,7 @@ struct HolderView {
         for refusal in refusals {
             if let position = positions[refusal.id] { candidates[position].eligible.removeAll { $0 == refusal.holder } }
         }
-        return candidates
+        return (candidates, positions)
     }
 
     /// The present holders that have a segment.

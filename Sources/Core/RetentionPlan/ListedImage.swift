@@ -11,46 +11,47 @@ package struct ListedImage {
     }
 
     let manifest: Digest
-    let repository: String
-    let lastUsed: UInt64
-    let layers: [WireID]
+    let image: RetainedImage
     let state: State
 
-    package init(manifest: Digest, repository: String, lastUsed: UInt64, layers: [WireID], state: State) {
+    package init(manifest: Digest, image: RetainedImage, state: State) {
         self.manifest = manifest
-        self.repository = repository
-        self.lastUsed = lastUsed
-        self.layers = layers
+        self.image = image
         self.state = state
     }
 
     /// The images beyond the limit, or beyond an inventory's layers. Up to `limit` awaited ones stay besides.
-    package static func overflow(of images: [ListedImage], limit: Int) -> [Digest] {
-        var times = images.map { Double($0.lastUsed) }
-        func bestFirst() -> [Int] {
-            func rank(_ index: Int) -> (Int, Double, Digest) {
-                (images[index].state == .closed ? 1 : 0, -times[index], images[index].manifest)
-            }
-            return images.indices.sorted { rank($0) < rank($1) }
-        }
-        var newer: [String: Double] = [:]
-        for index in bestFirst() {
-            times[index] -= Admission.floodPenaltySeconds * newer[images[index].repository, default: 0] / Double(limit)
-            newer[images[index].repository, default: 0] += 1
-        }
+    package static func overflow(of listed: [ListedImage], limit: Int) -> [Digest] {
+        let images: [RetainedImage] = listed.map(\.image)
+        if images.count <= limit, Set(images.flatMap(\.layers)).count <= Inventory.maxLayers { return [] }
+        let isOutdated = Ranking.outdated(images, successors: listed.indices.filter { listed[$0].state == .open })
+        func group(_ index: Int) -> Int { listed[index].state == .closed ? 2 : isOutdated[index] ? 1 : 0 }
         func beyondLimits(_ order: [Int]) -> [Int] {
+            var shares = Shares(of: [Double(limit), Double(Inventory.maxLayers)])
             var count = 0
             var layers: Set<WireID> = []
-            return order.filter { index in
-                let new = images[index].layers.filter { !layers.contains($0) }
-                guard count < limit, layers.count + new.count <= Inventory.maxLayers else { return true }
-                count += 1
-                layers.formUnion(new)
-                return false
+            var beyond: [Int] = []
+            for number in 0...2 {
+                var waiting: [Int] = order.filter { group($0) == number }
+                for round in Shares.Round.allCases {
+                    waiting = waiting.filter { index in
+                        let new = Set(images[index].layers).subtracting(layers)
+                        guard shares.allows(images[index], [1, Double(new.count)], in: round) else { return true }
+                        if count < limit, layers.count + new.count <= Inventory.maxLayers {
+                            count += 1
+                            layers.formUnion(new)
+                            shares.charge(images[index], [1, Double(new.count)])
+                        } else {
+                            beyond.append(index)
+                        }
+                        return false
+                    }
+                }
             }
+            return beyond
         }
-        let order = bestFirst()
-        let awaited = beyondLimits(order).filter { images[$0].state == .awaited }
-        return (awaited + beyondLimits(order.filter { images[$0].state != .awaited })).map { images[$0].manifest }
+        let order: [Int] = Ranking.byUse(images)
+        let awaited: [Int] = beyondLimits(order).filter { listed[$0].state == .awaited }
+        return (awaited + beyondLimits(order.filter { listed[$0].state != .awaited })).map { listed[$0].manifest }
     }
 }

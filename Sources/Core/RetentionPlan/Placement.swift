@@ -1,163 +1,165 @@
 import ChunkCore
-import Gossip
 
-/// Which layers are retained, and which holders download the copies that are missing. Copies that exist never move.
+/// Which images are retained, which holders download the copies that are missing, and what makes room for them.
 ///
-/// All holders that see the same inventories compute the same placement, and its downloads do not change it. The rules
-/// are part of the protocol (docs/internals/formats/placement.md).
+/// All holders that see the same inventories compute the same placement. The rules are part of the protocol
+/// (docs/internals/formats/placement.md).
 struct Placement {
-    struct Site {
-        let holder: RetentionHolder
-        /// The bytes that it can use now.
-        let capacity: UInt64
-        /// Whether it takes new copies.
-        let isOpen: Bool
+    struct Ranked {
+        let candidate: CandidateImage
+        /// Whether it outranks the second copies of other images.
+        let isCurrent: Bool
+        var isAdmitted: Bool
+        /// Whether it is not admitted, but stays until its room is needed.
+        var isSpared = false
     }
 
-    /// Beginning with the layer that is evicted last.
     let candidates: [Candidate]
+    /// Beginning with the image that is evicted last.
+    private(set) var images: [Ranked]
     /// One per candidate.
     private(set) var verdicts: [Verdict]
-    /// Per candidate and site, the segments that it has or downloads.
-    private(set) var shares: [[SegmentSet]] = []
+    private(set) var assignment: Assignment
+    private(set) var thinning = Thinning()
 
-    private let sites: [Site]
-    private let hashes: [UInt64]
-    private let weights: [Double]
-    private let zones: [Int]
-    /// The bytes of each site's shares of retained layers.
-    private var loads: [UInt64] = []
+    /// Per candidate, the number of admitted images that have it.
+    private var users: [Int]
+    private var isPlaced: [Bool] = []
+    private var sites: [Assignment.Site] { assignment.sites }
 
-    /// `sites` are ordered by name.
-    init(sites: [Site], candidates: [Candidate]) {
-        self.sites = sites
-        self.candidates = Admission.prioritized(candidates, capacities: sites.map(\.capacity))
-        verdicts = Admission.verdicts(for: self.candidates, capacities: sites.map(\.capacity))
-        hashes = sites.map { Rendezvous.hash(of: $0.holder.name) }
-        weights = sites.map { Double(max($0.holder.budget, 1)) }
-        // A holder without a zone is a zone of its own.
-        let names = sites.map(\.holder.zone)
-        zones = names.indices.map { names[$0].isEmpty ? $0 : names.firstIndex(of: names[$0]) ?? $0 }
-        let admitted = verdicts
+    init(_ view: HolderView) {
+        let (candidates, listed) = view.candidates
+        let sites = view.sites
+        let admission = Admission.decide(candidates, listed, capacities: sites.map(\.capacity))
+        self.candidates = candidates
+        verdicts = admission.verdicts
+        images = admission.decisions.map {
+            Ranked(candidate: listed[$0.image], isCurrent: $0.isCurrent, isAdmitted: $0.isAdmitted)
+        }
+        assignment = Assignment(sites: sites, candidates: candidates, verdicts: verdicts)
+        users = Array(repeating: 0, count: candidates.count)
+        for image in images where image.isAdmitted { for layer in image.candidate.layers { users[layer] += 1 } }
+        // Release 0.4.0 would not take the segments that others give up.
+        if !view.hasOlderHolders { thinning = Thinning(images.map(\.candidate), verdicts: verdicts, &assignment) }
         placeAll()
         // Holders must agree whether or not they have seen the evictions happen.
-        if verdicts != admitted { placeAll() }
+        if verdicts != admission.verdicts, thinning.steps.isEmpty {
+            assignment = Assignment(sites: sites, candidates: candidates, verdicts: verdicts)
+            placeAll()
+        }
+        spareWhatFits()
     }
 
     private mutating func placeAll() {
-        shares = candidates.map(\.held)
-        loads = Array(repeating: 0, count: sites.count)
-        for index in candidates.indices where verdicts[index].copies > 0 {
-            for site in sites.indices { loads[site] += heldBytes(index, site) }
-        }
-        for index in candidates.indices where verdicts[index].copies > 0 {
-            let candidate = candidates[index]
-            guard !candidate.lacking(verdicts[index].copies).isEmpty, !placeEvicting(index) else { continue }
-            // A holder that is away may bring room. One copy is worth keeping, but a fragment is not.
-            if candidate.eligible.contains(where: { !sites[$0].isOpen }) {
-                _ = place(index, copies: verdicts[index].copies)
-            } else if candidate.layer.allSegments.lacking(1, in: candidate.held).isEmpty {
-                verdicts[index] = .oneCopy
-            } else {
-                evict(index)
-            }
+        isPlaced = Array(repeating: false, count: candidates.count)
+        for rank in images.indices where images[rank].isAdmitted {
+            let layers = images[rank].candidate.layers.filter { !isPlaced[$0] && verdicts[$0].copies > 0 }
+            for layer in layers { isPlaced[layer] = true }
+            place(layers.filter { !candidates[$0].lacking(verdicts[$0].copies).isEmpty }, of: rank)
+            if !images[rank].isAdmitted { for layer in layers { isPlaced[layer] = false } }
         }
     }
 
-    /// Places a layer, if necessary at the cost of lower ones. Changes nothing if that is not enough. Admission does
-    /// not prevent this case: the free room may be on too few holders.
-    private mutating func placeEvicting(_ index: Int) -> Bool {
-        let original = loads
-        var victims: [Int] = []
+    /// Admission does not ensure that an image can be placed: the free room may be on too few holders.
+    private mutating func place(_ layers: [Int], of rank: Int) {
+        // Room is about to become free, or older holders decide what goes.
+        if !thinning.steps.isEmpty || layers.contains(where: { candidates[$0].dictated != nil }) {
+            return placeWhatFits(layers)
+        }
+        if placeEvicting(layers, of: rank, mayEvictCurrent: false) { return }
+        // A holder that is away may bring room.
+        if layers.contains(where: { candidates[$0].eligible.contains { !sites[$0].isOpen } }) {
+            return placeWhatFits(layers)
+        }
+        for layer in layers { verdicts[layer] = .oneCopy }
+        if placeEvicting(layers, of: rank, mayEvictCurrent: true) || images[rank].candidate.isComplete { return }
+        evict(rank)
+    }
+
+    private mutating func placeWhatFits(_ layers: [Int]) {
+        for layer in layers { _ = assignment.place(layer, copies: verdicts[layer].copies) }
+    }
+
+    /// Places all of an image's layers, if necessary at the cost of lower images. Changes nothing if that is not enough.
+    private mutating func placeEvicting(_ layers: [Int], of rank: Int, mayEvictCurrent: Bool) -> Bool {
+        var original: Placement?
+        var lowest = images.count
         while true {
-            let before = loads
-            let full = place(index, copies: verdicts[index].copies)
-            if full.isEmpty { break }
-            shares[index] = candidates[index].held
-            let victim = (index + 1..<(victims.last ?? candidates.count)).last { lower in
-                verdicts[lower].copies > 0 && full.contains { !candidates[lower].held[$0].isEmpty }
+            var full: Set<Int> = []
+            for layer in layers { full.formUnion(assignment.place(layer, copies: verdicts[layer].copies)) }
+            if full.isEmpty { return true }
+            for layer in layers { assignment.reset(layer) }
+            let victim = (rank + 1..<lowest).last {
+                (mayEvictCurrent || !images[$0].isCurrent) && takesRoom($0, on: full)
             }
             guard let victim else {
-                loads = original
+                if let original { self = original }
                 return false
             }
-            loads = sites.indices.map { before[$0] - heldBytes(victim, $0) }
-            victims.append(victim)
+            original = original ?? self
+            evict(victim)
+            lowest = victim
         }
-        for victim in victims { verdicts[victim] = .budgetFull }
-        return true
     }
 
-    /// Assigns the missing copies that fit. Returns the sites that could have taken the others, but are full.
-    private mutating func place(_ index: Int, copies: Int) -> Set<Int> {
-        let candidate = candidates[index]
-        let size = candidate.layer.segmentBytes
-        let open = candidate.eligible.filter { sites[$0].isOpen }
-        let segments = candidate.lacking(copies).segments
-        var rooms = sites.indices.map { room($0, size) }
-        var full: Set<Int> = []
-        for (done, segment) in segments.enumerated() {
-            let key = Rendezvous.key(candidate.layer.id, segment: UInt64(segment))
-            var other = candidate.eligible.first { candidate.held[$0].contains(segment) }
-            for _ in (other == nil ? 0 : 1)..<copies {
-                var choices = open
-                // If the others have room for only one copy of the rest, the emptiest holder must take the second.
-                if copies == 2, other == nil, let emptiest = open.max(by: { rooms[$0] < rooms[$1] }),
-                    open.reduce(0, { $0 + rooms[$1] }) - rooms[emptiest] <= segments.count - done
-                {
-                    choices = [emptiest]
+    /// Whether an image has data on these sites that no image above it needs.
+    private func takesRoom(_ rank: Int, on sites: Set<Int>) -> Bool {
+        images[rank].isAdmitted
+            && images[rank].candidate.layers.contains { layer in
+                !isPlaced[layer] && candidates[layer].dictated == nil
+                    && sites.contains { !candidates[layer].held[$0].isEmpty }
+            }
+    }
+
+    private mutating func evict(_ rank: Int) {
+        images[rank].isAdmitted = false
+        for layer in images[rank].candidate.layers {
+            users[layer] -= 1
+            guard users[layer] == 0, verdicts[layer].copies > 0 else { continue }
+            verdicts[layer] = .budgetFull
+            assignment.release(layer)
+        }
+    }
+
+    /// Lets images that are not admitted stay until other data has arrived, since an offer alone proves nothing.
+    private mutating func spareWhatFits() {
+        var loads = [UInt64](repeating: 0, count: sites.count)
+        var isCounted: [Bool] = verdicts.map { $0.copies > 0 }
+        for (candidate, counts) in zip(candidates, isCounted) where counts {
+            for site in sites.indices { loads[site] += candidate.bytes(candidate.held[site]) }
+        }
+        let reserved: [UInt64] = nextSegments()
+        let staying: [Int] = sites.indices.filter { sites[$0].capacity > 0 }
+        for rank in images.indices where !images[rank].isAdmitted {
+            let image: CandidateImage = images[rank].candidate
+            let layers: [Int] = image.layers.filter { !isCounted[$0] }
+            // A part is worth keeping only if it is all that is left.
+            guard image.isComplete || !image.isAvailable else { continue }
+            let bytes: [UInt64] = sites.indices.map { site in
+                layers.reduce(0) { $0 + candidates[$1].bytes(candidates[$1].held[site]) }
+            }
+            let stored: Double = staying.reduce(0) { $0 + Double(loads[$1] + bytes[$1]) }
+            guard image.isComplete || bytes.contains(where: { $0 > 0 }),
+                images[rank].isCurrent || stored <= assignment.fullBytes,
+                staying.allSatisfy({ bytes[$0] == 0 || loads[$0] + bytes[$0] + reserved[$0] <= sites[$0].capacity })
+            else { continue }
+            images[rank].isSpared = true
+            for site in sites.indices { loads[site] += bytes[site] }
+            for layer in layers { isCounted[layer] = true }
+        }
+    }
+
+    /// Per site, the size of the largest segment that it is to download and that some node has.
+    private func nextSegments() -> [UInt64] {
+        var sizes = [UInt64](repeating: 0, count: sites.count)
+        for image in images
+        where image.isAdmitted && (image.candidate.isComplete || image.candidate.image.supply >= .whole) {
+            for layer in image.candidate.layers {
+                for site in sites.indices where assignment.shares[layer][site] != candidates[layer].held[site] {
+                    sizes[site] = max(sizes[site], candidates[layer].layer.segmentBytes)
                 }
-                guard let site = best(of: choices, rooms: rooms, key: key, beside: other) else {
-                    for site in open where site != other { full.insert(site) }
-                    break
-                }
-                other = site
-                shares[index][site].insert(segment)
-                loads[site] += size
-                rooms[site] -= 1
             }
         }
-        return full
-    }
-
-    /// The nearest site with room outside the zone of the other copy, or else within it.
-    private func best(of choices: [Int], rooms: [Int], key: UInt64, beside other: Int?) -> Int? {
-        let zone = other.map { zones[$0] }
-        var best: Int?
-        var bestRank = (Int.max, 0.0)
-        for site in choices where site != other && rooms[site] > 0 {
-            let rank = (zones[site] == zone ? 1 : 0, distance(site, key))
-            guard rank < bestRank else { continue }
-            best = site
-            bestRank = rank
-        }
-        return best
-    }
-
-    /// The number of segments of this size that still fit, up to more than any layer needs.
-    private func room(_ site: Int, _ size: UInt64) -> Int {
-        let free = sites[site].capacity - min(loads[site], sites[site].capacity)
-        return Int(min(free / size, UInt64(2 * RetainedLayer.maxSegments)))
-    }
-
-    private mutating func evict(_ index: Int) {
-        verdicts[index] = .budgetFull
-        for site in sites.indices { loads[site] -= heldBytes(index, site) }
-    }
-
-    private func heldBytes(_ index: Int, _ site: Int) -> UInt64 {
-        UInt64(candidates[index].held[site].count) * candidates[index].layer.segmentBytes
-    }
-
-    /// −ln(u) ÷ weight, for a uniform u in (0, 1]. A holder has the least distance with a probability proportional to
-    /// its weight. The logarithm is a series of basic operations, which give the same result on every machine.
-    private func distance(_ site: Int, _ key: UInt64) -> Double {
-        let score = Rendezvous.score(hashes[site], key) | 1
-        let zeros = score.leadingZeroBitCount
-        let fraction = Double(Int64((score &<< UInt64(zeros)) >> 11)) * 0x1p-53
-        let z = (1 - fraction) / (1 + fraction)
-        let square = z * z
-        return (Double(zeros) * 0.693_147_180_559_945_3 + 2 * z * (1 + square * (1.0 / 3 + square * 0.2)))
-            / weights[site]
+        return sizes
     }
 }

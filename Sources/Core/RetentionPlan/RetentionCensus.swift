@@ -9,7 +9,7 @@ package enum RetentionReason: String, CaseIterable, Sendable {
     case accessDenied = "access_denied"
     /// It is larger than the budgets of all holders that may pull it.
     case tooLarge = "too_large"
-    /// More recently used layers fill the budgets.
+    /// Images of a higher rank fill the budgets.
     case budgetFull = "budget_full"
     /// No holder has heard of it, or it was evicted and forgotten.
     case notOffered = "not_offered"

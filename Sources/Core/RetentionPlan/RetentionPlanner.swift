@@ -53,53 +53,112 @@ package struct RetentionPlanner: Sendable {
         return repairs.mayTake ? .zero : repairs.readyAt - now
     }
 
-    /// Compares the holdings with the placement. `budget` is the number of bytes that segments may take now. `images`
-    /// names layers that can only be deleted together. The holder wants to delete the layers in `recopied` together and
-    /// copy its share again, so one other copy makes them surplus.
+    /// Compares the holdings with the placement. `budget` is the number of bytes that segments may take now. The holder
+    /// wants to delete the layers in `recopied` together and copy its share again, so one other copy makes them surplus.
     package mutating func plan(
-        holdings: [Holding], images: [[WireID]] = [], recopied: Set<WireID> = [], budget: UInt64,
+        holdings: [Holding], images: [RetainedImage] = [], recopied: Set<WireID> = [], budget: UInt64,
         isDraining: Bool = false, now: Duration
     ) -> RetentionActions {
         roster.advance(to: now)
-        let listed = Inventory(budget: budget, isDraining: isDraining, holdings: holdings)
+        var holdings: [Holding] = holdings
+        // The placement depends on every holder's last verdicts.
+        for index in holdings.indices {
+            if let last = inventory?[holdings[index].layer.id] { holdings[index].verdict = last.verdict }
+        }
+        let listed = Inventory(budget: budget, isDraining: isDraining, holdings: holdings, images: images)
         let holder = RetentionHolder(name: name, zone: zone, budget: gossipedBudget ?? budget)
         let view = HolderView(own: holder, inventory: listed, peers: roster.peers, now: now)
-        let placement = Placement(sites: view.sites, candidates: view.candidates)
+        let placement = Placement(view)
         if !restored.isEmpty, !roster.isStarting(now: now) || explainsRestored(placement, view) { restored = [] }
         // A process that has just started does not know what the holders that it has not heard yet have.
         let isInformed = view.isComplete || !roster.isStarting(now: now)
 
         var actions = RetentionActions(isHandedOver: isDraining && isInformed)
-        actions.surplus = confirmSurplus(placement, view, images: images, recopied: recopied, now: now)
-        actions.evict = holdings.filter { !$0.held.isEmpty && listed[$0.layer.id]?.isRefused != false }.map(\.layer.id)
-        var next = listed.holdings.filter(\.isRefused).map { Holding(layer: $0.layer, isRefused: true) }
+        let open: [RetainedImage] = images.filter(\.isOpen)
+        // `recopied` goes first, since a set of layers is confirmed only as a whole.
+        let steps = placement.thinning.steps.filter {
+            $0.site == view.own && $0.isReady && recopied.isEmpty && isInformed
+        }
+        let thinned = Set(steps.flatMap(\.layers).map { placement.candidates[$0.index].layer.id })
+        actions.surplus = confirmSurplus(
+            placement, view, images: open.map(\.layers), recopied: recopied.union(thinned), now: now)
+        actions.isThinning = !placement.thinning.steps.isEmpty
+        if thinned.isSubset(of: actions.surplus) {
+            actions.thinned = thinned
+            actions.reopen = Set(steps.flatMap(\.images).map { placement.images[$0].candidate.image.id })
+        }
+        actions.surplus.subtract(thinned)
+
+        let kept: [Int] = keep(placement, view, budget: budget, isInformed: isInformed, &actions)
+        let used: UInt64 = kept.reduce(0) {
+            $0 + placement.candidates[$1].bytes(placement.candidates[$1].held[view.own])
+        }
+        for index in kept where placement.verdicts[index].copies > 0 {
+            let id = placement.candidates[index].layer.id
+            guard listed[id]?.isRefused == false else { continue }
+            if isInformed, !restored.contains(id) { actions.downloads += Self.downloads(of: index, placement, view) }
+            if isDraining, !Self.isHandedOver(index, placement, view) { actions.isHandedOver = false }
+        }
+        actions.downloads = actions.downloads.filter { used + $0.bytes <= budget }
+            .sorted { $0.sources.count < $1.sources.count }
+
+        let keptLayers = Set(kept.map { placement.candidates[$0].layer.id })
+        let dropped = Set(holdings.filter { !$0.held.isEmpty }.map(\.layer.id)).subtracting(keptLayers)
+        let surplus: Set<WireID> = actions.surplus.subtracting(recopied)
+        for image in open {
+            let held: [WireID] = image.layers.filter { listed[$0]?.held.isEmpty == false }
+            if !dropped.isDisjoint(with: image.layers) || !held.isEmpty && held.allSatisfy(surplus.contains) {
+                actions.evict.insert(image.id)
+            }
+        }
+        actions.evict.formIntersection(open.map(\.id))
+        actions.open.formIntersection(images.filter { !$0.isOpen }.map(\.id))
+        publish(listed, placement, keeping: keptLayers, evicting: actions.evict)
+        return actions
+    }
+
+    /// Chooses the images that stay on this holder, and returns their layers, the highest first.
+    private func keep(
+        _ placement: Placement, _ view: HolderView, budget: UInt64, isInformed: Bool, _ actions: inout RetentionActions
+    ) -> [Int] {
+        let candidates: [Candidate] = placement.candidates
+        var kept: [Int] = []
+        var isKept = [Bool](repeating: false, count: candidates.count)
         var used: UInt64 = 0
-        for (index, candidate) in placement.candidates.enumerated() {
+        for ranked in placement.images {
+            let image: CandidateImage = ranked.candidate
+            let new: [Int] = image.layers.filter { !isKept[$0] }
+            let bytes: UInt64 = new.reduce(0) { $0 + candidates[$1].bytes(candidates[$1].held[view.own]) }
+            let mayGo: Bool = isInformed && !new.contains { restored.contains(candidates[$0].layer.id) }
+            guard ranked.isAdmitted || ranked.isSpared || !mayGo, budget > 0, used + bytes <= budget else {
+                actions.evict.insert(image.image.id)
+                continue
+            }
+            used += bytes
+            kept += new
+            for layer in new { isKept[layer] = true }
+            let hasRepairs: Bool = new.contains { Self.downloads(of: $0, placement, view).contains(where: \.isRepair) }
+            if ranked.isAdmitted, image.isAvailable || hasRepairs { actions.open.insert(image.image.id) }
+        }
+        return kept
+    }
+
+    /// Updates the inventory to what is left after the plan's evictions.
+    private mutating func publish(
+        _ listed: Inventory, _ placement: Placement, keeping kept: Set<WireID>, evicting evicted: Set<WireID>
+    ) {
+        var holdings = listed.holdings.filter(\.isRefused).map { Holding(layer: $0.layer, isRefused: true) }
+        for (candidate, verdict) in zip(placement.candidates, placement.verdicts) {
             let id = candidate.layer.id
             guard var holding = listed[id], !holding.isRefused else { continue }
-            let verdict = placement.verdicts[index]
-            let mayChange = isInformed && !restored.contains(id)
-            let isRejected = mayChange && (verdict == .tooLarge || verdict == .budgetFull)
-            if isRejected || used + holding.heldBytes > budget {
-                if !holding.held.isEmpty { actions.evict.append(id) }
-                holding.held = SegmentSet()
-            } else if verdict.copies > 0 {
-                if mayChange { actions.downloads += Self.downloads(of: index, placement, view) }
-                if isDraining, !Self.isHandedOver(index, placement, view) { actions.isHandedOver = false }
-            }
+            if !kept.contains(id) { holding.held = SegmentSet() }
             holding.verdict = verdict
             holding.isSurplus = surplusSince[id] != nil
-            used += holding.heldBytes
-            next.append(holding)
+            holdings.append(holding)
         }
-        actions.downloads = actions.downloads.sorted { $0.sources.count < $1.sources.count }.filter { download in
-            guard used + download.bytes <= budget else { return false }
-            used += download.bytes
-            return true
-        }
-        assert(used <= budget, "the plan exceeds the budget")
-        inventory = Inventory(budget: budget, isDraining: isDraining, holdings: next)
-        return actions
+        var images: [RetainedImage] = listed.images ?? []
+        for index in images.indices where evicted.contains(images[index].id) { images[index].isOpen = false }
+        inventory = Inventory(budget: listed.budget, isDraining: listed.isDraining, holdings: holdings, images: images)
     }
 
     /// Whether no holder from before the restart is missing from the view, as its copies would be.
@@ -114,7 +173,7 @@ package struct RetentionPlanner: Sendable {
         .Download]
     {
         let candidate = placement.candidates[index]
-        return placement.shares[index][view.own].subtracting(candidate.held[view.own]).segments.map {
+        return placement.assignment.shares[index][view.own].subtracting(candidate.held[view.own]).segments.map {
             RetentionActions.Download(
                 layer: candidate.layer.id, segment: $0, bytes: candidate.layer.segmentBytes,
                 sources: view.sources(of: $0, in: candidate))
@@ -124,7 +183,7 @@ package struct RetentionPlanner: Sendable {
     /// Whether every segment of this holder is served by another, and none is still to be downloaded.
     private static func isHandedOver(_ index: Int, _ placement: Placement, _ view: HolderView) -> Bool {
         let candidate = placement.candidates[index]
-        let pending = zip(placement.shares[index], candidate.held).map { $0.subtracting($1) }
+        let pending = zip(placement.assignment.shares[index], candidate.held).map { $0.subtracting($1) }
         let held = candidate.held[view.own]
         return view.isCovered(candidate, copies: 1) && held.lacking(1, in: pending) == held
     }

@@ -17,6 +17,8 @@ package final class SnapshotMetrics: Sendable {
 
     package var mislabelledImages: [String] { last.withLock { $0?.mislabelledImages ?? [] } }
     package var ledgerDamage: LedgerDamage? { last.withLock { $0?.ledgerDamage } }
+    package var running: [String] { last.withLock { $0?.running ?? [] } }
+    package var nativeImages: [String] { last.withLock { $0?.nativeImages ?? [] } }
 
     init(_ registry: MetricsRegistry) {
         errors = registry.counters(

@@ -12,6 +12,10 @@ package struct SnapshotterCountersRequest: Codable, Equatable, Sendable {
     package var ledgerDamage: LedgerDamage?
     /// Failed steps after which chunksnap continued.
     package var toleratedErrors: UInt64?
+    /// What running containers stand on: up to 384 chain IDs of top layers, or manifest digests of native images.
+    package var running: [String]?
+    /// The manifest digests of up to 256 native images that are mounted for containerd.
+    package var nativeImages: [String]?
 }
 
 /// Damage to chunksnap's ledger.

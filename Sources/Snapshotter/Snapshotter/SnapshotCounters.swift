@@ -1,4 +1,5 @@
 internal import Catalogue
+internal import Concurrency
 internal import LinuxSystem
 internal import Synchronization
 
@@ -14,6 +15,8 @@ final class SnapshotCounters: Sendable {
         var mislabelledImages: [String] = []
         var ledgerDamage: DatabaseDamage?
         var toleratedErrors: UInt64 = 0
+        var running: [String] = []
+        var nativeImages: [String] = []
     }
 
     /// Unchanged totals are sent again after this many seconds, because a restarted chunkd has lost them.
@@ -23,6 +26,9 @@ final class SnapshotCounters: Sendable {
     private static let maxMislabelled: Int = 16
 
     private let totals: Mutex<Totals> = Mutex(Totals())
+    private let haveContainersChanged: Atomic<Bool> = Atomic(false)
+
+    func noteContainers() { haveContainersChanged.store(true, ordering: .relaxed) }
 
     func count(_ change: (inout Totals) -> Void) { totals.withLock { change(&$0) } }
 
@@ -38,14 +44,20 @@ final class SnapshotCounters: Sendable {
     }
 
     /// Sends the totals within a second of each change. Runs until it is cancelled.
-    func report(_ ledger: SnapshotLedger, send: (Totals) async -> Void) async throws {
+    func report(_ service: SnapshotService, send: (Totals) async -> Void) async throws {
         var sent: Totals = Totals()
         var age: Int = Self.repeatSeconds
         while true {
             try await Task.sleep(for: .seconds(1))
             age += 1
+            if haveContainersChanged.exchange(false, ordering: .relaxed) || age >= Self.repeatSeconds,
+                let use: ContainerUse = await tolerating(
+                    "cannot list the containers", { try await ContainerUse(service, mounts: MountEntry.all()) })
+            {
+                count { ($0.running, $0.nativeImages) = (use.running, use.nativeImages) }
+            }
             var current: Totals = totals.withLock { $0 }
-            current.ledgerDamage = ledger.damage
+            current.ledgerDamage = service.ledger.damage
             current.toleratedErrors = ToleratedErrors.count
             guard current != sent || age >= Self.repeatSeconds else { continue }
             await send(current)

@@ -86,6 +86,7 @@ package struct SnapshotService: Sendable {
             name: key, parent: parent.isEmpty ? nil : parent, kind: kind, created: now(), labels: labels)
         try pending.requireAbsent(parent)
         let (record, ancestors) = try await ledger.add(wanted)
+        counters.noteContainers()
         do { return try await firstMounts(of: record, ancestors) } catch {
             // Only the name is removed. The directory may belong to another snapshot; if it does not, `cleanup` finds
             // it.
@@ -147,6 +148,7 @@ package struct SnapshotService: Sendable {
     /// a name without a directory would break containers.
     package func remove(_ key: String) async throws {
         let (record, imageIsLeft) = try await ledger.remove(key)
+        counters.noteContainers()
         do throws(SnapshotError) {
             if let image = record.nativeImage {
                 if !imageIsLeft { try await host.release(image) }

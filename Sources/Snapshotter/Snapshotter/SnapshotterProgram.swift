@@ -79,7 +79,7 @@ final class SnapshotterProgram: ServingProgram {
         try await LedgerAudit(service).run()
         Task { try await LedgerAudit(service).keepSealing() }
         await service.pending.restore()
-        Task { try await service.counters.report(ledger, send: node.agent.report) }
+        Task { try await service.counters.report(service, send: node.agent.report) }
         return service
     }
 

@@ -7,7 +7,7 @@ private let gib: UInt64 = 1 << 30
 
 extension RetentionCluster {
     /// Budgets are in GiB. The holders are past their start.
-    fileprivate init(_ budgets: [UInt64], zones: Int = 1, seed: UInt64 = 1) {
+    init(_ budgets: [UInt64], zones: Int = 1, seed: UInt64 = 1) {
         self.init(seed: seed)
         for (index, budget) in budgets.enumerated() { addHolder(budget: budget * gib, zone: "z\(index % zones)") }
         run(seconds: 20)
@@ -16,14 +16,14 @@ extension RetentionCluster {
 
     /// Uses layers of 1 GiB, one per minute.
     @discardableResult
-    fileprivate mutating func fill(_ count: Int, repository: UInt64? = nil) -> [RetainedLayer] {
+    mutating func fill(_ count: Int, repository: UInt64? = nil) -> [RetainedLayer] {
         (0..<count).map { _ in
             defer { run(seconds: 60) }
             return useLayer(bytes: gib, repository: repository ?? UInt64(now.components.seconds))
         }
     }
 
-    fileprivate func status(_ layers: some Sequence<RetainedLayer>) -> RetentionStatus {
+    func status(_ layers: some Sequence<RetainedLayer>) -> RetentionStatus {
         census.status(ofAll: layers.map(\.id))
     }
 }
@@ -177,15 +177,17 @@ extension RetentionCluster {
 }
 
 @Suite struct RetentionEvictionTests {
-    @Test func theLeastRecentlyUsedLayersGoAsAWhole() {
+    @Test func theLeastRecentlyUsedImagesGoAsAWhole() {
         var cluster = RetentionCluster([3, 3, 3, 3])
-        let old = cluster.fill(5)
+        let old = cluster.fill(10)
         cluster.use(old[0])
-        let new = cluster.fill(2)
-        #expect(cluster.status([old[0]] + old[3...] + new).copies == 2)
-        #expect(cluster.status(old[1...2]).storedBytes == 0 && cluster.status(old[1...2]).reason == .budgetFull)
+        let new = cluster.fill(4)
         cluster.run(seconds: 300)
-        #expect(cluster.movedBytes == 14 * gib && !cluster.hasExceededBudget)
+        #expect(cluster.status([old[0]] + old[5...] + new).copies == 1)
+        #expect(cluster.status(old[1...2]).storedBytes == 0 && cluster.status(old[1...2]).reason == .budgetFull)
+        let moved = cluster.movedBytes
+        cluster.run(seconds: 300)
+        #expect(cluster.movedBytes == moved && moved < 24 * gib && !cluster.hasExceededBudget)
     }
 
     @Test func aFloodEvictsItsOwnBuildsUntilOtherRepositoriesAreLongUnused() {
@@ -194,7 +196,7 @@ extension RetentionCluster {
         cluster.skip(seconds: 86_400)
         let builds = cluster.fill(12, repository: 1)
         #expect(cluster.status(others + builds.suffix(2)).copies == 2)
-        cluster.skip(seconds: 7 * 86_400)
+        cluster.skip(seconds: 14 * 86_400)
         let later = cluster.fill(5, repository: 1)
         #expect(cluster.status(later).copies == 2 && cluster.status(others).storedBytes == 0)
     }
@@ -207,14 +209,14 @@ extension RetentionCluster {
         #expect(cluster.status(layers).copies == 2 && cluster.status([huge]).reason == .tooLarge)
     }
 
-    @Test func newLayersGetTwoCopiesWhenOnlyOneHolderHasRoom() {
+    @Test func secondCopiesEvictNoCurrentImageWhenOnlyOneHolderHasRoom() {
         var cluster = RetentionCluster([5, 5])
         let old = cluster.fill(4)
         cluster.removeWorkers()
         cluster.addHolder(budget: 50 * gib)
         let new = cluster.fill(3)
-        #expect(cluster.status(old[1...] + new).copies == 2 && !cluster.hasExceededBudget)
-        #expect(cluster.status([old[0]]).storedBytes == 0)
+        #expect(cluster.status(old + new.prefix(1)).copies == 2 && !cluster.hasExceededBudget)
+        #expect(cluster.status(new).copies == 1 && cluster.status(new).isSettled)
     }
 
     @Test(arguments: [0, gib]) func diskPressureMovesAShareToOtherHolders(budget: UInt64) {

@@ -13,7 +13,7 @@ import RetentionPlan
     planner.setMembers(names.map { RetentionHolder(name: $0, zone: "", budget: inventory.budget) }, now: .zero)
     for name in names { planner.receive(inventory, from: name, requestedAt: .zero) }
     let budget = inventory.budget / 2
-    let actions = planner.plan(holdings: inventory.holdings, budget: budget, now: .zero)
-    let kept = inventory.holdings.filter { !actions.evict.contains($0.layer.id) }.map(\.heldBytes)
-    require((kept + actions.downloads.map(\.bytes)).reduce(0, +) <= budget, "the plan exceeds the budget")
+    let actions = planner.plan(holdings: inventory.holdings, images: inventory.images ?? [], budget: budget, now: .zero)
+    let kept: UInt64 = planner.inventory?.holdings.map(\.heldBytes).reduce(0, +) ?? 0
+    require(kept + (actions.downloads.map(\.bytes).max() ?? 0) <= budget, "the plan exceeds the budget")
 }

@@ -201,7 +201,7 @@ package final class AgentService: ControlService {
         return reply
     }
     package func doctor() async throws -> DoctorReply {
-        async let remote = services.checks()
+        async let remote = services.checks() + RetentionSpaceCheck.checks(of: status.images)
         async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []

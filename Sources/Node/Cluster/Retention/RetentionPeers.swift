@@ -31,6 +31,12 @@ package final class RetentionPeers: RetentionHandler {
     /// The live holders, which may include this node.
     package func holders() -> [NodeRecord] { selection().members }
 
+    /// Whether gossip reports a member as alive or suspect.
+    package func isLive(_ name: NodeName) -> Bool {
+        let state: MemberState? = view.state.withLock { $0.membership.member(name)?.state }
+        return state == .alive || state == .suspect
+    }
+
     package func selection() -> HolderSelection { view.findHolders() }
 
     /// False while this node has no certificate, so that a late one does not cost it its share.

@@ -45,6 +45,11 @@ package struct ManifestListing: Sendable {
 
     package func layer(ofChain chain: Digest) -> Digest? { layers.first { $0.chain == chain }?.pair.content }
 
+    /// The chain IDs of a layer and of those above it.
+    package func chains(from layer: Digest) -> [Digest] {
+        layers.drop { $0.pair.content != layer }.compactMap(\.chain)
+    }
+
     /// All items of the image in this state. Access to the layers above those that the gate has was never checked.
     package func items(_ state: ImageTable.State) -> [Item] {
         var checked: ArraySlice<(pair: LayerPair, chain: Digest?)> = layers[...]

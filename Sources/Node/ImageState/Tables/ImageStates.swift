@@ -25,6 +25,8 @@ package struct ImageStates: Sequence {
     /// The images whose listings have not been read.
     package private(set) var unlisted: Set<Digest> = []
     package private(set) var unserved: Set<Digest> = []
+    /// It changes with every change of an image's state.
+    package private(set) var generation: UInt64 = 0
 
     package init() {}
 
@@ -45,6 +47,7 @@ package struct ImageStates: Sequence {
         set {
             index(image, isMember: false)
             all[image] = newValue
+            generation += 1
             index(image, isMember: true)
             if newValue == nil { listings[image] = nil }
             if newValue != nil, listings[image] == nil { unlisted.insert(image) } else { unlisted.remove(image) }
@@ -83,6 +86,11 @@ package struct ImageStates: Sequence {
     package func has(_ shared: Shared) -> Bool { uses[shared] != nil }
 
     package func hasChains(_ image: Digest) -> Bool { listings[image]?.hasChains ?? false }
+
+    /// The chain IDs on which a container of the image may stand. Empty until its listing has been read.
+    package func topChains(of image: Digest) -> [Digest] {
+        all[image]?.names.last.flatMap { listings[image]?.chains(from: $0) } ?? []
+    }
 
     /// The name of a chain's top layer. This searches all listings.
     package func layer(ofChain chain: Digest) -> Digest? {

@@ -57,7 +57,7 @@ final class HeldImages {
 
     nonisolated static let maxImages: Int = 1024
     /// Time without an offer after which no node is taken to have an image.
-    static let lifetime: Duration = HolderContact.renewal * 3
+    nonisolated static let lifetime: Duration = HolderContact.renewal * 3
     private static let maxSources: Int = 4
     private static let traceAttempts: Int = 5
     /// Shared by `FairShare`, so one repository has four.
@@ -70,6 +70,7 @@ final class HeldImages {
     var entries: [Digest: Entry] = [:]
     /// By layer id, one bit for each segment that this node has begun to hold. Other resident chunks are its own cache.
     var claims: [Digest: UInt64] = [:]
+    var suppliers = Suppliers(lifetime: HeldImages.lifetime)
     let changes = Signal()
     private let access: RetentionOpener
     private let peers: RetentionPeers
@@ -116,6 +117,7 @@ final class HeldImages {
             entry = fresh
         }
         let lastUsed: UInt64 = min(offer.lastUsed, UInt64(max(0, WallClock.seconds)) + 60)
+        entry.offer.noteSender(of: offer, peer, at: lastUsed, peers, &suppliers)
         if lastUsed > entry.offer.lastUsed {
             entry.offer.lastUsed = lastUsed
             entry.retryAt = min(entry.retryAt, .now + .seconds(5))
@@ -226,7 +228,7 @@ final class HeldImages {
         let listed: [ListedImage] = entries.map { image, entry in
             let isAwaited: Bool = entry.obstacle == .copying || entry.obstacle == .noIndex
             return ListedImage(
-                manifest: image, repository: entry.repository, lastUsed: entry.offer.lastUsed, layers: entry.offer.ids,
+                manifest: image, image: RetainedImage(entry),
                 state: entry.obstacle == nil ? .open : isAwaited ? .awaited : .closed)
         }
         return ListedImage.overflow(of: listed, limit: Self.maxImages)

@@ -43,11 +43,15 @@ final class Holder {
     let budget: UInt64
     let images: HeldImages
     private(set) var usedBytes: UInt64 = 0
+    /// The budget, or less if the disk lacks the room.
+    private(set) var usableBytes: UInt64?
     private(set) var inventory: Inventory?
     private(set) var isHandedOver: Bool = false
     var isDraining: Bool = false { didSet { images.changes.wake() } }
-    /// Whether it waits for other holders' inventories to get back into its budget.
-    var awaitsTurn: Bool { usedBytes > budget && !trimmer.images.isEmpty }
+    /// Whether it waits for other holders' inventories to free room.
+    var awaitsTurn: Bool { isThinning || usedBytes > budget && !trimmer.images.isEmpty }
+    private var isThinning: Bool = false
+    private let listing: GateListing
     private let opener: ImageOpener
     private let peers: RetentionPeers
     private var layers: [WireID: Layer] = [:]
@@ -67,6 +71,7 @@ final class Holder {
     ) {
         self.opener = opener
         self.peers = peers
+        listing = GateListing(opener)
         budget = settings.cluster.retainBytes
         images = HeldImages(
             RetentionOpener(opener: opener), peers,
@@ -137,21 +142,26 @@ final class Holder {
         others = others.filter { name, _ in members.contains { $0.name == name } }
         for (name, other) in others { planner.receive(other.inventory, from: name, requestedAt: other.requestedAt) }
         let usable: UInt64 = min(budget, usedBytes + room)
+        usableBytes = usable
         trimmer.choose(
             among: layers.map { ExcessTrimmer.Layer(id: $0, images: $1.images, excess: $1.excess) },
             overrun: usedBytes - min(usedBytes, budget), isDiskFull: room == 0, now: peers.now,
             hasOtherCopy: hasOtherCopy)
         let recopied: Set<WireID> = trimmer.layers
-        var actions: RetentionActions = await Self.plan(
-            &planner, holdings(planner), images.offers.values.map(\.ids), recopied,
-            budget: usable - min(usable, overhead), isDraining: isDraining, now: peers.now)
+        let (holdings, listed): ([Holding], [RetainedImage]) = listings(planner, holders: Set(members.map(\.name)))
+        // The plan sees only whole segments. The rest counts once it takes the share beyond the budget.
+        let unseen: UInt64 =
+            shareBytes > budget ? holdings.reduce(shareBytes) { $0 - min($0, $1.heldBytes) } : overhead
+        let actions: RetentionActions = await Self.plan(
+            &planner, holdings, listed, recopied, budget: usable - min(usable, unseen), isDraining: isDraining,
+            now: peers.now)
         inventory = planner.inventory
         isHandedOver = actions.isHandedOver
+        isThinning = actions.isThinning
         let mayTrim: Bool = recopied.allSatisfy {
             actions.surplus.contains($0) || inventory?[$0]?.held.isEmpty != false
         }
-        actions.surplus.subtract(recopied)
-        chooseImages(actions, planner)
+        await changeImages(actions, mayOpen: room > 0 && !isDraining)
         if mayTrim || trimmer.isOverdue { await images.reopen(Array(trimmer.images)) }
         await images.update(hasRoom: room > 0 && !isDraining)
         // On a full disk, the kubelet evicts pods unless a removal frees its space at once.
@@ -168,7 +178,7 @@ final class Holder {
 
     /// It runs outside the actor, on which mounts depend.
     private nonisolated static func plan(
-        _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [[WireID]], _ recopied: Set<WireID>,
+        _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [RetainedImage], _ recopied: Set<WireID>,
         budget: UInt64, isDraining: Bool, now: Duration
     ) async -> RetentionActions {
         planner.plan(
@@ -182,7 +192,9 @@ final class Holder {
         let gate: GateClient = opener.dependencies.gate
         guard table.isComplete, let connection = gate.current else { return false }
         let open: [Digest] = Array(images.offers.keys)
-        let listed: [Digest: GateProtocol.ImageInfo] = try await gate.list().reduce(into: [:]) { $0[$1.manifest] = $1 }
+        let listed: [Digest: GateProtocol.ImageInfo] = try await listing.images().reduce(into: [:]) {
+            $0[$1.manifest] = $1
+        }
         var found: [WireID: Layer] = [:]
         var isPartial: Bool = false
         for info in open.compactMap({ listed[$0] }) {
@@ -231,7 +243,10 @@ final class Holder {
         return true
     }
 
-    private func holdings(_ planner: RetentionPlanner) -> [Holding] {
+    /// The layers and images that take part in the plan.
+    private func listings(_ planner: RetentionPlanner, holders: Set<NodeName>) -> ([Holding], [RetainedImage]) {
+        updateSuppliers()
+        var listed: [RetainedImage] = []
         var all: [WireID: Holding] = [:]
         var repositories: [WireID: Set<UInt64>] = [:]
         let isListedElsewhere: (WireID) -> Bool = { [others] id in
@@ -247,11 +262,13 @@ final class Holder {
                         entry.obstacle == .noIndex ? planner.isHeldElsewhere : isListedElsewhere)
             // An image that may never be opened must displace nothing.
             guard isRefused || entry.isVerified else { continue }
-            let repository: UInt64 = RetainedLayer.repository(named: entry.repository)
+            var image = RetainedImage(entry)
+            images.suppliers.describe(&image, holders: holders)
+            if !isRefused { listed.append(image) }
             for layer in entry.offer.layers {
                 let id = WireID(layer.id)
                 if isRefused, all[id] != nil { continue }
-                if !isRefused { repositories[id, default: []].insert(repository) }
+                if !isRefused { repositories[id, default: []].insert(image.repository) }
                 let held: UInt64 = isRefused ? 0 : images.claims[layer.id, default: 0] & (layers[id]?.complete ?? 0)
                 all[id] = Holding(
                     layer: RetainedLayer(
@@ -260,9 +277,23 @@ final class Holder {
                     held: SegmentSet((0..<layer.segments.count).filter { held >> $0 & 1 == 1 }), isRefused: isRefused)
             }
         }
-        // A flood in one repository must not age the layers that it shares with others, whose images would go too.
+        // For holders of release 0.4.0, in which a flood would otherwise age the layers that it shares with others.
         for (id, hashes) in repositories { all[id]?.layer.repository = hashes.reduce(0, &+) }
-        return Array(all.values)
+        return (Array(all.values), listed)
+    }
+
+    private func updateSuppliers() {
+        let own: NodeName = peers.own.name
+        let known: [Digest] = Array(images.entries.keys)
+        for image in known where table.retained.contains(image) || table.states[image] == nil {
+            images.suppliers.withdraw(WireID(image), from: own)
+        }
+        let interrupted: Set<WireID> = images.suppliers.advance(
+            to: peers.now, images: Set(known.map { WireID($0) }), isLive: peers.isLive)
+        // A node that vanishes does not report the end of its use.
+        for (image, entry) in images.entries where interrupted.contains(WireID(image)) {
+            images.entries[image]?.offer.lastUsed = max(entry.offer.lastUsed, UInt64(max(0, WallClock.seconds)))
+        }
     }
 
     // MARK: - Carrying out a plan
@@ -272,37 +303,19 @@ final class Holder {
         return others.values.compactMap { $0.inventory[id]?.held }.reduce(own) { $0.subtracting($1) }.isEmpty
     }
 
-    /// Marks the images to evict, and the evicted ones to open again. The gate drops a layer with its last image.
-    private func chooseImages(_ actions: RetentionActions, _ planner: RetentionPlanner) {
-        let evicted = Set(actions.evict)
-        let wanted = Set(actions.downloads.map(\.layer))
-        let repairable = Set(actions.downloads.filter(\.isRepair).map(\.layer))
+    /// Marks the images to evict, and those to open again.
+    private func changeImages(_ actions: RetentionActions, mayOpen: Bool) async {
         for (image, entry) in images.entries {
-            let ids: [WireID] = entry.offer.ids
-            let isUsed: Bool = .now < entry.usedAt + HeldImages.lifetime
-            if entry.obstacle == .noSpace,
-                ids.contains(where: { layers[$0] == nil && (isUsed ? wanted : repairable).contains($0) })
-            {
+            if entry.obstacle == nil, actions.evict.contains(WireID(image)) {
+                images.entries[image]?.obstacle = .noSpace
+            } else if entry.obstacle == .noSpace, mayOpen, actions.open.contains(WireID(image)) {
                 images.entries[image]?.obstacle = .copying
             }
-            guard entry.obstacle == nil else { continue }
-            let own: [WireID] = ids.filter { layers[$0]?.images == [image] }
-            // Others have evicted it, and this node has only its metadata.
-            let isEmpty: Bool =
-                !isUsed && entry.changedAt == nil && !own.isEmpty
-                && own.allSatisfy { layers[$0]?.info.residentCount == 0 && !planner.isHeldElsewhere($0) }
-            let held: [WireID] = ids.filter { inventory?[$0]?.held.isEmpty == false }
-            let isSurplus: Bool = !held.isEmpty && held.allSatisfy(actions.surplus.contains)
-            if isEmpty || isSurplus || !evicted.isDisjoint(with: ids) { images.entries[image]?.obstacle = .noSpace }
         }
-        // The plan does not see metadata and partial segments as something to evict.
-        if shareBytes > budget, evicted.isEmpty,
-            let oldest = images.offers.values.filter({ table.retained.contains($0.manifest) }).min(by: {
-                $0.lastUsed < $1.lastUsed
-            })
-        {
-            images.entries[oldest.manifest]?.obstacle = .noSpace
-        }
+        guard !actions.thinned.isEmpty else { return }
+        // The node's own images stay, and their data then is its cache.
+        images.claims = images.claims.filter { !actions.thinned.contains(WireID($0.key)) }
+        await images.reopen(images.entries.keys.filter { actions.reopen.contains(WireID($0)) })
     }
 
     private func copy(_ downloads: [RetentionActions.Download], within room: UInt64, _ planner: inout RetentionPlanner)

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import Catalogue
 import ChunkCore
 import Cluster
@@ -14,24 +15,30 @@ final class UsedImages {
     private struct Use {
         var offer: RetentionOffer
         var keys: [BlobKey] = []
+        /// Whether it is mounted or in containerd.
         var isMounted: Bool
         /// Its trace may grow until then.
-        var learnsUntil: ContinuousClock.Instant = .now + .seconds(720)
+        var learnsUntil: ContinuousClock.Instant = .now + UsedImages.learningTime
     }
 
-    /// Mounted images count as used at the start of each such period, in seconds, so that they do not displace each other.
+    private nonisolated static let learningTime: Duration = .seconds(720)
+    /// Images in use count as used at the start of each such period, in seconds. Release 0.4.0 knows of no other use.
     private static let period: UInt64 = 3600
 
     /// Time in which holders find an index: after this node's upload, or from an indexer that pulls by itself.
     private static let indexTime: (uploaded: Duration, pulled: Duration) = (.seconds(30), .seconds(120))
 
     private let opener: ImageOpener
+    private let listing: GateListing
     /// When each image appeared, or was last being offered to the indexer.
     private var indexingAt: [Digest: ContinuousClock.Instant] = [:]
     private var uses: [Digest: Use] = [:]
     private(set) var unshared: Set<Digest> = []
 
-    nonisolated init(_ opener: ImageOpener) { self.opener = opener }
+    nonisolated init(_ opener: ImageOpener) {
+        self.opener = opener
+        listing = GateListing(opener)
+    }
 
     var offers: [Digest: RetentionOffer] { uses.mapValues(\.offer).filter { !$1.layers.isEmpty } }
 
@@ -51,9 +58,9 @@ final class UsedImages {
     func update(retained: Set<Digest>) async {
         let table: ImageTable = opener.table
         guard table.isComplete,
-            let all = await toleratingAbsence(
-                "cannot list chunkgate's images", { try await opener.dependencies.gate.list() })
+            let all = await toleratingAbsence("cannot list chunkgate's images", { try await listing.images() })
         else { return }
+        let inUse: Set<Digest> = await imagesInUse(among: all)
         uses = uses.filter { table.states[$0.key] != nil && !table.retained.contains($0.key) }
         indexingAt = indexingAt.filter { uses[$0.key] != nil }
         unshared = unshared.filter { table.states[$0] != nil }
@@ -69,11 +76,14 @@ final class UsedImages {
             if indexingAt[image] == nil || opener.kinds.puller.offers?.isOffering(image) == true {
                 indexingAt[image] = .now
             }
-            if use.isMounted != info.mounted {
-                use = Use(offer: use.offer, isMounted: info.mounted)
+            let isInUse: Bool = inUse.contains(image)
+            // A pull counts, as it precedes a container. A removal from containerd does not.
+            if info.mounted && !use.isMounted || use.offer.isInUse == !isInUse {
                 use.offer.lastUsed = now
+                use.learnsUntil = .now + Self.learningTime
             }
-            if info.mounted { use.offer.lastUsed = max(use.offer.lastUsed, now - now % Self.period) }
+            (use.isMounted, use.offer.isInUse) = (info.mounted, isInUse)
+            if isInUse { use.offer.lastUsed = max(use.offer.lastUsed, now - now % Self.period) }
             let isChanged: Bool = use.keys != keys
             if isChanged { use.offer.layers = table.retainableBlobs(of: image).map(\.layer) }
             use.keys = keys
@@ -86,6 +96,23 @@ final class UsedImages {
             let chunks: Int = await opener.replayer.learner.storedChunks(of: image)
             uses[image]?.offer.traceChunks = chunks
         }
+    }
+
+    /// The images that a container runs or that are mounted. The gate reports all that containerd has as mounted.
+    private func imagesInUse(among all: [GateProtocol.ImageInfo]) async -> Set<Digest> {
+        let table: ImageTable = opener.table
+        let reported: SnapshotMetrics = opener.dependencies.metrics.snapshots
+        let running = Set(reported.running.compactMap { Digest($0) })
+        let native = Set(reported.nativeImages.compactMap { Digest($0) })
+        if !running.isEmpty { await table.readListings(opener.dependencies) }
+        let used: [GateProtocol.ImageInfo] = all.filter { info in
+            guard info.mounted else { return false }
+            // The path of an image that is only pulled is a view, and not its mount point.
+            if info.path.hasSuffix("/mnt"), !native.contains(info.manifest) { return true }
+            return running.contains(info.manifest)
+                || !running.isDisjoint(with: table.states.topChains(of: info.manifest))
+        }
+        return Set(used.map(\.manifest))
     }
 
     /// Nil while the image is being opened, and if it is not shared.

@@ -32,6 +32,14 @@ extension SnapshotLedger {
         }
     }
 
+    /// The newest snapshots that are not committed.
+    func uncommitted(limit: Int) async throws -> [SnapshotRecord] {
+        try await read { [self] database in
+            let sql: String = "SELECT id FROM live WHERE kind <> 'committed' ORDER BY id DESC LIMIT ?"
+            return try Int64.fetchAll(database, sql: sql, arguments: [limit]).map { try listed($0, database) }
+        }
+    }
+
     /// The label with the name that containerd expects for a layer.
     static let targetLabel: String = "containerd.io/snapshot.ref"
 
