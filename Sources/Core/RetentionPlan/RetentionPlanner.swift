@@ -76,9 +76,8 @@ package struct RetentionPlanner: Sendable {
         var actions = RetentionActions(isHandedOver: isDraining && isInformed)
         let open: [RetainedImage] = images.filter(\.isOpen)
         // `recopied` goes first, since a set of layers is confirmed only as a whole.
-        let steps = placement.thinning.steps.filter {
-            $0.site == view.own && $0.isReady && recopied.isEmpty && isInformed
-        }
+        let mayThin: Bool = recopied.isEmpty && isInformed && restored.isEmpty
+        let steps = placement.thinning.steps.filter { mayThin && $0.site == view.own && $0.isReady }
         let thinned = Set(steps.flatMap(\.layers).map { placement.candidates[$0.index].layer.id })
         actions.surplus = confirmSurplus(
             placement, view, images: open.map(\.layers), recopied: recopied.union(thinned), now: now)

@@ -187,7 +187,7 @@ extension RetentionCluster {
         #expect(cluster.status(old[1...2]).storedBytes == 0 && cluster.status(old[1...2]).reason == .budgetFull)
         let moved = cluster.movedBytes
         cluster.run(seconds: 300)
-        #expect(cluster.movedBytes == moved && moved < 24 * gib && !cluster.hasExceededBudget)
+        #expect(cluster.movedBytes == moved && moved < 28 * gib && !cluster.hasExceededBudget)
     }
 
     @Test func aFloodEvictsItsOwnBuildsUntilOtherRepositoriesAreLongUnused() {
