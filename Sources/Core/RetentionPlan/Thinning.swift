@@ -38,11 +38,8 @@ struct Thinning {
                     for layer in step.layers { assignment.reset(layer.index) }
                     continue
                 }
-                for (index, sole) in step.layers {
-                    taken.insert(index)
-                    guard verdicts[index] == .oneCopy else { continue }
-                    excess -= Double(candidates[index].bytes(candidates[index].held[step.site].subtracting(sole)))
-                }
+                taken.formUnion(step.layers.map(\.index))
+                excess -= Double(Self.gain(of: step, candidates, verdicts))
                 steps.append(step)
                 break
             }
@@ -62,7 +59,8 @@ struct Thinning {
         return staying.reduce(min(missing, step)) { $0 + Double(assignment.loads[$1]) } - assignment.fullBytes
     }
 
-    /// The ways to free duplicates of a layer, beginning with the one that moves least. Its moves keep it first.
+    /// The ways to free duplicates of a layer, beginning with the one that frees most. A move adds a duplicate to that
+    /// site for each that it adds to another, so the site stays first until it has finished.
     private static func options(
         for target: Int, _ images: [CandidateImage], _ users: [[Int]], _ verdicts: [Verdict], _ assignment: Assignment
     ) -> [Step] {
@@ -71,8 +69,10 @@ struct Thinning {
             let others: [Int] = candidates[layer].eligible.filter { $0 != site && assignment.sites[$0].isOpen }
             return candidates[layer].held[site].lacking(1, in: others.map { candidates[layer].held[$0] })
         }
-        let key: UInt64 = Rendezvous.key(candidates[target].layer.id, segment: 0)
-        var options: [(step: Step, cost: (UInt64, Double))] = []
+        // The layers of an image must agree on the site.
+        let name: WireID = users[target].map { images[$0].image.id }.min() ?? candidates[target].layer.id
+        let key: UInt64 = Rendezvous.key(name, segment: 0)
+        var options: [(step: Step, gain: (UInt64, Double))] = []
         for site in candidates[target].eligible
         where assignment.sites[site].isOpen && sole(target, on: site) != candidates[target].held[site] {
             let removed = Set(users[target].filter { images[$0].sites.contains(site) })
@@ -82,9 +82,16 @@ struct Thinning {
             }.sorted { candidates[$0].layer.id < candidates[$1].layer.id }
             guard !lost.isEmpty else { continue }
             let step = Step(site: site, images: removed.sorted(), layers: lost.map { ($0, sole($0, on: site)) })
-            let moved: UInt64 = step.layers.reduce(0) { $0 + candidates[$1.index].bytes($1.sole) }
-            options.append((step, (moved, -assignment.distance(site, key))))
+            options.append((step, (gain(of: step, candidates, verdicts), assignment.distance(site, key))))
         }
-        return options.sorted { $0.cost < $1.cost }.map(\.step)
+        return options.sorted { $0.gain > $1.gain }.map(\.step)
+    }
+
+    /// The bytes that a step frees for good.
+    private static func gain(of step: Step, _ candidates: [Candidate], _ verdicts: [Verdict]) -> UInt64 {
+        step.layers.filter { verdicts[$0.index] == .oneCopy }.reduce(0) { sum, layer in
+            let candidate: Candidate = candidates[layer.index]
+            return sum + candidate.bytes(candidate.held[step.site].subtracting(layer.sole))
+        }
     }
 }

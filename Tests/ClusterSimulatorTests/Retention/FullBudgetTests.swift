@@ -27,7 +27,6 @@ extension RetentionCluster {
     @Test(arguments: PoolNights.Budget.allCases, 1...4 as ClosedRange<UInt64>)
     func morningsComeFromTheHolders(budget: PoolNights.Budget, seed: UInt64) {
         let report = PoolNights.run(budget, nightSeconds: seed.isMultiple(of: 2) ? 12 * 3600 : 0, seed: seed)
-        print(report.text)
         #expect(report.isGood, "\(report.text)")
     }
 
