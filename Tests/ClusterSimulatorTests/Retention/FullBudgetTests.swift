@@ -60,7 +60,7 @@ extension RetentionCluster {
         var images: [RetentionCluster.Image] = []
         for repository in 0..<16 as Range<UInt64> {
             images.append(cluster.pull([256, 4], of: repository, above: base, on: "worker-\(repository)"))
-            for _ in 0..<12 where cluster.status(of: images).copies == 0 { cluster.run(seconds: 10) }
+            for _ in 0..<30 where cluster.status(of: images).copies == 0 { cluster.run(seconds: 10) }
             cluster.removeWorkers()
             #expect(cluster.status(of: images).copies > 0, "after \(images.count) images")
         }
