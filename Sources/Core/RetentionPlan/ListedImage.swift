@@ -33,7 +33,8 @@ package struct ListedImage {
             var beyond: [Int] = []
             for number in 0...2 {
                 var waiting: [Int] = order.filter { group($0) == number }
-                for round in Shares.Round.allCases {
+                // Only current images have a claim to a share.
+                for round in number == 0 ? Shares.Round.allCases : [.rest] {
                     waiting = waiting.filter { index in
                         let new = Set(images[index].layers).subtracting(layers)
                         guard shares.allows(images[index], [1, Double(new.count)], in: round) else { return true }
