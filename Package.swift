@@ -254,8 +254,8 @@ let package = Package(
             "Access",
             [
                 "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling", "Fetching", "HTTPTransfer",
-                "ImageFormat", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "OCISpec", "RegistryClient",
-                "Zstandard", logging,
+                "ImageFormat", "ImageState", "Integrity", "LayerPulls", "LazyIndex", "LinuxSystem", "OCISpec",
+                "RegistryClient", "Zstandard", logging,
             ]),
         ours(
             "Prefetching",
@@ -467,7 +467,7 @@ let package = Package(
             name: "FuzzTests",
             dependencies: [
                 "AgentTelemetry", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "Containerd", "ControlTool",
-                "Deflate", "Fetching", "RetentionPlan",
+                "Deflate", "Fetching", "ImageState", "RetentionPlan",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",

@@ -167,6 +167,8 @@
 #   uploadRatePerPeer: unlimited
 #   # Disk space for this node's share of the images and models that the cluster has recently used. 0: none.
 #   retain: 0
+#   # Give certified holders the manifests and keys of private images and models, so that they retain these without credentials. Root on a holder can then read them. Set it on all nodes.
+#   trustHolders: false
 
 # snapshotter:
 #   # Serve snapshots to containerd (proxy plugin `chunkd`).

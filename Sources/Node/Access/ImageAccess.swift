@@ -61,6 +61,8 @@ package struct ImageAccess {
     package nonisolated let stored: LayerAccess
     private let grant: RegistryAccess
 
+    package var shares: ShareAccess { ShareAccess(stored: stored) }
+
     package nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ prover: Prover) {
         self.prover = prover
         stored = LayerAccess(dependencies: dependencies, table: table, layers: prover.layers)
@@ -102,12 +104,20 @@ package struct ImageAccess {
         if case .oci = manifest.content, known?.isPartial != false, !admission.isOpen {
             layers = await stored.unproven(in: manifest)
         }
-        if manifest.request.isRetention, !layers.isEmpty { throw PullRequest.NotLazy() }
-        let isClaimed: Bool = isForUse && !manifest.request.isRetention
         let blobs: Set<BlobKey> =
-            isClaimed ? await stored.hiddenBlobs(of: manifest).subtracting(admission.challenged) : []
+            isForUse ? await stored.hiddenBlobs(of: manifest).subtracting(admission.challenged) : []
         guard layers.isEmpty, blobs.isEmpty else { throw Unproven(manifest: manifest, layers: layers, blobs: blobs) }
-        return AuthorizedImage(manifest, known: known, isClaimed: isClaimed)
+        return AuthorizedImage(manifest, known: known, isClaimed: isForUse)
+    }
+
+    /// For a holder, which has no use for the image, and takes no whole layer as a proof.
+    package func authorize(share manifest: ResolvedManifest, _ evidence: ShareAccess.Evidence) async throws
+        -> AuthorizedImage
+    {
+        guard !manifest.isModel || manifest.hasModelGrant, manifest.missingLayers.isEmpty,
+            await shares.unproven(in: manifest, by: evidence).isEmpty
+        else { throw PullRequest.NotLazy() }
+        return AuthorizedImage(manifest, known: stored.table.states[manifest.digest]?.info, isClaimed: false)
     }
 
     /// Returns the admission for the next `authorize`.

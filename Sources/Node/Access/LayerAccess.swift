@@ -36,7 +36,7 @@ package struct LayerAccess {
     }
 
     /// The layers to check. containerd gives an image the snapshots of its lowest layers in any case.
-    private static func claims(of manifest: ResolvedManifest) -> [(layer: OCIImage.Layer, chain: Digest?)] {
+    static func claims(of manifest: ResolvedManifest) -> [(layer: OCIImage.Layer, chain: Digest?)] {
         let wanted = Set(manifest.layers.map(\.diffID))
         return zip(manifest.allLayers, ChainID.all(of: manifest.allLayers.map(\.diffID)))
             .dropFirst(manifest.request.inheritedLayers ?? 0)
@@ -53,12 +53,15 @@ package struct LayerAccess {
     /// Whether this node has obtained the pair, or has an image with it or with that chain of layers.
     ///
     /// A private image that the node only retains counts only for its own repository, since containerd would not have
-    /// it. `foreignBlobs` covers a holder's requests for such layers.
-    package func isKnown(_ pair: LayerPair, orChain chain: Digest? = nil, to request: PullRequest) async -> Bool {
+    /// it.
+    /// - Parameter seeingHidden: counts those images too. The caller must then challenge `foreignBlobs`.
+    package func isKnown(
+        _ pair: LayerPair, orChain chain: Digest? = nil, to request: PullRequest, seeingHidden: Bool = false
+    ) async -> Bool {
         if layers.isObtained(pair, for: request.reference.name) { return true }
         await table.readListings(dependencies)
         let hidden: Set<Digest> = table.possiblyRetained.filter {
-            !request.isRetention && table.hides($0, from: request.reference.name)
+            !seeingHidden && table.hides($0, from: request.reference.name)
         }
         return table.states.lists(.access(pair), besides: hidden)
             || chain.map { table.states.lists(.chain($0), besides: hidden) } == true
@@ -90,7 +93,5 @@ package struct LayerAccess {
         }
     }
 
-    package nonisolated func note(_ pair: LayerPair, by request: PullRequest) {
-        layers.noteObtained(pair, by: request)
-    }
+    package nonisolated func note(_ pair: LayerPair) { layers.noteObtained(pair) }
 }

@@ -239,7 +239,7 @@ package final class AgentRuntime: Sendable {
 
     private func serve() async throws {
         await preheater.restore()
-        await images.retention?.restore()
+        await images.restoreShare(settings)
         await images.evictor.kept.restore(from: settings.stateDirectory)
         let onShortage: @Sendable () -> Void = { [weak self] in self?.noteShortage() }
         let control = try await ControlServer.start(

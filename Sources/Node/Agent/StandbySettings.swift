@@ -92,7 +92,7 @@ struct StandbySettings: Codable, Equatable {
         for index in settings.registries.indices where settings.registries[index].passwordFile.isEmpty {
             settings.registries[index].username = ""
         }
-        (settings.cluster.certFile, settings.cluster.retainBytes) = ("", 0)
+        settings.cluster.certFile = ""
         (settings.issuer.address, settings.indexer.address) = (nil, nil)
         (settings.metricsAddress, settings.hub.listen) = (nil, nil)
         return settings

@@ -298,7 +298,8 @@ package final class ClusterNode: Sendable {
         let exchange = PeerExchangeServer(
             PeerExchangeServer.Dependencies(
                 chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder,
-                retention: dependencies.settings.retainBytes > 0 ? retention : nil),
+                retention: dependencies.settings.retainBytes > 0 || dependencies.settings.trustsHolders
+                    ? retention : nil),
             uploads: uploads,
             disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = dependencies.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })

@@ -105,6 +105,16 @@ package final class ImageService: Sendable {
         retention = dependencies.cluster.map { [opener] in RetentionService(opener, $0, settings) }
     }
 
+    /// Reads what this node holds for the cluster. Call it before anything is evicted or served.
+    @ImageActor
+    package func restoreShare(_ settings: AgentSettings) async {
+        if let retention { return await retention.restore() }
+        guard settings.cluster.retainBytes > 0 else { return }
+        // An agent without peers, such as the standby agent, keeps the share for the next one.
+        let ledger: RetentionLedger = await dependencies.disk.run { .read(RetentionLedger.path(in: settings)) }
+        table.withShare = Set(ledger.images.map(\.manifest))
+    }
+
     /// Applies the settings that an operator may change while chunkd runs.
     @ImageActor
     package func take(_ settings: AgentSettings) {

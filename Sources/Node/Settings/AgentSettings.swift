@@ -154,6 +154,8 @@ package struct AgentSettings: Equatable, Sendable {
         package var uploadBytesPerSecondPerPeer: UInt64?
         /// The budget for retention; 0 for none.
         package var retainBytes: UInt64 = 0
+        /// Whether certified holders get, and take, the metadata of private images.
+        package var trustsHolders: Bool = false
 
         package var isEnabled: Bool { !certFile.isEmpty }
     }

@@ -223,6 +223,10 @@ package enum SettingsTable {
             "Disk space for this node's share of the images and models that the cluster has recently used. 0: none."
         ),
         .bool(
+            "cluster.trustHolders", \.cluster.trustsHolders, false,
+            "Give certified holders the manifests and keys of private images and models, so that they retain these without credentials. Root on a holder can then read them. Set it on all nodes."
+        ),
+        .bool(
             "snapshotter.enabled", \.snapshotter.enabled, false,
             "Serve snapshots to containerd (proxy plugin `chunkd`)."
         ),

@@ -40,6 +40,7 @@ let fuzzTargets: [FuzzTarget] =
         FuzzTarget(name: "seek-table", run: fuzzSeekTable),
         FuzzTarget(name: "zstd-frame", run: fuzzFrame),
         FuzzTarget(name: "snapshot-filter", run: fuzzSnapshotFilter),
+        FuzzTarget(name: "entrusted-image", run: fuzzEntrustedImage),
         FuzzTarget(name: "mirror-request", run: fuzzMirrorRequest),
         FuzzTarget(name: "node-report", run: fuzzNodeReport),
         FuzzTarget(name: "inventory", run: fuzzInventory),

@@ -73,6 +73,16 @@ class Pools(Scene):
         self.indexer.stop()
         self.indexer.start()
 
+    @contextlib.contextmanager
+    def standby(self, node):
+        """The node's pod is gone, and its standby agent runs."""
+        node.processes.pop("chunkd").stop()
+        command = ["env", "STANDBY_UID=1", *node.command("chunkd", "--config", node.config)]
+        node.processes["chunkd"] = rig.Process(command, node.directory / "standby.log")
+        node.await_agent()
+        yield
+        self.fleet.restart(node)
+
     def check_morning(self, image, **sections):
         """A new node starts the image lazily, and reads all of it without the registry's layers."""
         node = self.add(**sections)

@@ -96,7 +96,6 @@ def test_manifest_in_another_repository(pools, kind):
         assert status(holder.settings["mirror"]["listen"], path) >= 400
 
     check()
-    # The standby agent has no budget either.
     del holder.settings["cluster"]["retain"]
     pools.fleet.restart(holder)
     assert image.manifest in holder.images()

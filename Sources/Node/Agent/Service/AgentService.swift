@@ -79,7 +79,7 @@ package final class AgentService: ControlService {
                 registry: node.registry, catalogue: node.catalogue, mirrored: mirrored,
                 needsLogins: !gate.isAbsent || settings.mirror.usesNodeCredentials),
             stateDirectory: settings.stateDirectory, gateSocket: settings.gateSocket,
-            isHolder: settings.cluster.retainBytes > 0)
+            isHolder: settings.cluster.retainBytes > 0, retention: images.retention)
     }
 
     /// Runs a call. Turns every error into a `ControlError`.

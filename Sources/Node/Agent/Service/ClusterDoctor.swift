@@ -4,6 +4,8 @@ import ControlAPI
 enum ClusterDoctor {
     /// Limit of versions that are named.
     private static let maxVersions: Int = 8
+    /// The same for images.
+    private static let maxImages: Int = 16
 
     /// `denied` is the number of names on the deny list; nil without a list.
     static func checks(_ reply: PeersReply, denied: Int?) -> [DoctorCheck] {
@@ -28,6 +30,19 @@ enum ClusterDoctor {
 
     static let certifyHolder: String =
         "on hosts, renew each holder's certificate with --holder: chunkctl cluster init, cluster invite and join, or pki issue --force"
+
+    static let trustHolders: String =
+        "set cluster.trustHolders on all nodes (the chart's retain.trustHolders), or give the holders their own credentials"
+
+    /// Nil if holders may keep all images.
+    static func retentionCheck(unauthorized images: [String], areHoldersCertified: Bool) -> DoctorCheck? {
+        if images.isEmpty { return nil }
+        let more: String = images.count > maxImages ? " and \(images.count - maxImages) more" : ""
+        return DoctorCheck(
+            name: "retention", status: .warn,
+            found: "private images are not retained: " + images.prefix(maxImages).joined(separator: ", ") + more,
+            advice: areHoldersCertified ? trustHolders : certifyHolder)
+    }
 
     /// For a node with a retention budget.
     static func holderCheck(areHoldersCertified: Bool, isAdmitted: Bool) -> DoctorCheck {

@@ -22,6 +22,8 @@ struct Doctor {
     let stateDirectory: String
     let gateSocket: String
     let isHolder: Bool
+    /// Nil without peers.
+    let retention: RetentionService?
 
     /// Free bytes below which the doctor warns, since the cache is about to take space that others need.
     private static let lowSpace: UInt64 = 1 << 30
@@ -54,6 +56,13 @@ struct Doctor {
         if isHolder, let holders: HolderSelection = cluster?.retention.selection() {
             checks.append(
                 ClusterDoctor.holderCheck(areHoldersCertified: holders.areCertified, isAdmitted: holders.admitsOwn))
+        }
+        if let retention,
+            let check = ClusterDoctor.retentionCheck(
+                unauthorized: await retention.unauthorizedImages(),
+                areHoldersCertified: await retention.areHoldersCertified)
+        {
+            checks.append(check)
         }
         return DoctorReply(checks: checks + (await registries.checks()))
     }

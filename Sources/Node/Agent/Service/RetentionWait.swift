@@ -37,7 +37,7 @@ struct RetentionWait {
         case .unshared: error(.conflict, "it is in cluster.unshared")
         case .unauthorized where !areHoldersCertified:
             error(.unauthorized, "no holder is certified for private images", ClusterDoctor.certifyHolder)
-        case .unauthorized: error(.unauthorized, "the holders may not pull it", "give them their own credentials")
+        case .unauthorized: error(.unauthorized, "the holders may not pull it", ClusterDoctor.trustHolders)
         case .noSpace: error(.noSpace, "the holders have no room for it", "raise cluster.retain, or add holders")
         case .noIndex where !hasIndexer: error(.conflict, "it has no lazy index", "set indexer.address")
         default: nil

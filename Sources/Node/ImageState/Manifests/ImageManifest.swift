@@ -48,6 +48,12 @@ package struct ImageManifest: Sendable {
         !FileList.isModel(manifest: bytes) || FileList.needsConfig(manifest: bytes)
     }
 
+    /// Whether the config is one of the image's documents. Otherwise nothing shows that it has the one that it names.
+    var hasConfig: Bool { Self.isOCI(document) && Self.needsConfig(bytes) }
+
+    /// Empty unless it is one of the image's documents.
+    package var config: [UInt8] { if case .oci(_, let config) = content { config } else { [] } }
+
     package var isModel: Bool { if case .oci(let image, _) = content { image.files != nil } else { false } }
 
     /// The files of a model, without those in its tar layers.

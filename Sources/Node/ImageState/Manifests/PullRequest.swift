@@ -34,8 +34,6 @@ package struct PullRequest: Sendable {
     package var usesIndexes: Bool = true
     /// Whether it only takes over an image that an earlier process opened.
     package var isRestored: Bool = false
-    /// Whether a holder makes it. It then fails with `NotLazy` instead of downloading a layer or a file.
-    package var isRetention: Bool = false
     /// Whether lazy indexes are also looked for in repositories.
     package var searchesRepositories: Bool = true
     /// By layer ID, for a request that is repeated: the rights to files that its repository has shown.

@@ -111,6 +111,16 @@ package struct ResolvedManifest: Sendable {
         return copy
     }
 
+    /// A request for an image that has only these layers, from the same repository and for the same caller.
+    package func subset(_ diffIDs: Set<Digest>) throws -> ResolvedManifest {
+        let (bytes, config): ([UInt8], [UInt8]) = try image.subset(diffIDs)
+        guard bytes.count <= Limits.maxManifestSize else { throw PullRequest.NotLazy() }
+        var subset = try ResolvedManifest(
+            digest: SHA256.hash(bytes), bytes: bytes, origins: origins, config: config, requester: request.requester)
+        (subset.imageIndex, subset.request.priority) = (nil, request.priority)
+        return subset
+    }
+
     /// The manifest with the layers that the gate has of it.
     package func scoped(to info: GateProtocol.ImageInfo?) -> ResolvedManifest {
         var copy: ResolvedManifest = self

@@ -112,7 +112,10 @@ package final class MetadataExchange: Sendable {
 
     /// Begins or continues to share an image's metadata.
     package func share(_ image: Digest, manifest bytes: [UInt8], of repository: Reference) {
-        guard let config = try? OCIJSON.decode(Manifest.self, from: bytes).config.digest else { return }
+        guard let document = try? OCIJSON.decode(Manifest.self, from: bytes) else { return }
+        // Other manifests can name the config of another image, without having it.
+        let config: Digest? =
+            ImageManifest.isOCI(document) && ImageManifest.needsConfig(bytes) ? document.config.digest : nil
         cluster.metadata.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
             guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
             return tolerating("cannot serve metadata to a peer") { try File.sealed(name: "metadata", bytes) }
@@ -280,9 +283,10 @@ package final class MetadataExchange: Sendable {
     // MARK: - For peers
 
     /// What has a digest is hashed first: this node's copy of a layer may be damaged, or from another index.
-    private func document(_ number: Int, of image: Digest, config: Digest) async -> [UInt8]? {
+    private func document(_ number: Int, of image: Digest, config: Digest?) async -> [UInt8]? {
         switch MetadataDocument(rawValue: number) {
         case .config:
+            guard let config else { return nil }
             return await disk.run { [content] in content.verified(.config, config, limit: OCILimits.maxConfigSize) }
         case .index:
             // The index goes with its image.

@@ -122,11 +122,11 @@ package final class KnownLayers: Sendable {
         isObtained(pair) || state.withLock { $0.retained[pair]?.contains(repository) == true }
     }
 
-    package func noteObtained(_ pair: LayerPair, by request: PullRequest) {
-        guard request.isRetention else { return noteObtained(pair) }
+    /// The pair then counts only for this repository.
+    package func noteObtained(_ pair: LayerPair, for repository: String) {
         state.withLock { state in
             if state.retained.count >= Self.maxObtained { state.retained = [:] }
-            state.retained[pair, default: []].insert(request.reference.name)
+            state.retained[pair, default: []].insert(repository)
         }
     }
 

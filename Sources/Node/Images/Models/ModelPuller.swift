@@ -19,6 +19,9 @@ import Telemetry
 /// Gives the gate the files of a model, and decides which of its stored files the model may use.
 @ImageActor
 struct ModelPuller {
+    /// Returns the manifest with the layers that have a trusted index.
+    typealias IndexFinder = @ImageActor (ResolvedManifest) async -> ResolvedManifest
+
     private struct Grant: ModelGrant {
         let reference: Reference
     }
@@ -70,6 +73,42 @@ struct ModelPuller {
         return keyed
     }
 
+    /// Like `pull`, but throws `NotLazy` if a file would have to be downloaded.
+    /// - Parameter entrusted: has the keys of the files; nil to derive them.
+    func withoutDownload(_ requested: ResolvedManifest, _ entrusted: EntrustedImage?, find: @escaping IndexFinder)
+        async throws -> ResolvedManifest
+    {
+        let origin: Reference = requested.request.reference
+        let all: [FilePuller.Job]
+        if let entrusted {
+            all = try Self.distinctFiles(of: requested).map { file in
+                guard let key = entrusted[LayerPair(stored: file.digest, content: file.content.layerID)]?.key else {
+                    throw RegistryError(.unauthorized, "a peer has no key for a file of \(origin.name)")
+                }
+                return FilePuller.Job(file, FileAccess(secret: key, repository: origin.name))
+            }
+        } else {
+            let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
+            all = try await jobs(for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
+        }
+        var (manifest, needed) = try await lookUp(requested, all, find: find)
+        guard needed.isEmpty, manifest.missingLayers.isEmpty else { throw PullRequest.NotLazy() }
+        manifest.proofs.model = Grant(reference: origin)
+        return manifest
+    }
+
+    /// Gives the gate the files that take no download. Returns the manifest with them, and the others.
+    private func lookUp(_ requested: ResolvedManifest, _ all: [FilePuller.Job], find: @escaping IndexFinder)
+        async throws -> (ResolvedManifest, needed: [FilePuller.Job])
+    {
+        var manifest: ResolvedManifest = requested
+        manifest.fileKeys = Self.keys(all)
+        let source: PieceSource = images.puller.source(requested.request.reference, for: requested, peers: nil)
+        try await images.space.inGate { try await files.pull(all.filter { $0.file.data != nil }, from: source) }
+        if manifest.request.usesIndexes { manifest = try await indexed(manifest, all, find: find) }
+        return (manifest, try await needed(all, in: manifest))
+    }
+
     /// Only the requested repository counts here. Others that have the same manifest say nothing about this request.
     private func admit(_ requested: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest
     {
@@ -77,17 +116,8 @@ struct ModelPuller {
         let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
         let all: [FilePuller.Job] = try await jobs(
             for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
-        var manifest: ResolvedManifest = requested
-        manifest.fileKeys = Self.keys(all)
-        try await images.space.inGate {
-            try await files.pull(
-                all.filter { $0.file.data != nil }, from: images.puller.source(origin, for: requested, peers: nil))
-        }
-        if manifest.request.usesIndexes { manifest = try await indexed(manifest, all) }
-        let needed: [FilePuller.Job] = try await self.needed(all, in: manifest)
-        if manifest.request.isRetention, !needed.isEmpty || !manifest.missingLayers.isEmpty {
-            throw PullRequest.NotLazy()
-        }
+        let (found, needed) = try await lookUp(requested, all) { await images.indexes.indexed($0) }
+        var manifest: ResolvedManifest = found
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingDiffIDs.reduce(0) { $0 + $1.descriptor.size }
         if !manifest.request.isStreamed {
@@ -140,8 +170,7 @@ struct ModelPuller {
     private func jobs(
         for manifest: ResolvedManifest, at origin: Reference, isPublic: Bool
     ) async throws -> [FilePuller.Job] {
-        var seen: Set<FileContent> = []
-        let distinct: [FileList.File] = manifest.image.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
+        let distinct: [FileList.File] = Self.distinctFiles(of: manifest)
         if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
         return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, prover] file in
             let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
@@ -157,12 +186,19 @@ struct ModelPuller {
         }
     }
 
+    private static func distinctFiles(of manifest: ResolvedManifest) -> [FileList.File] {
+        var seen: Set<FileContent> = []
+        return manifest.image.files.filter { $0.size > 0 && seen.insert($0.content).inserted }
+    }
+
     private static func keys(_ jobs: [FilePuller.Job]) -> [Digest: ManifestKey] {
         jobs.reduce(into: [:]) { $0[$1.layer] = $1.access.key }
     }
 
     /// Adds the files that have a trusted index. Only those with access obtain an index, so it counts like a download.
-    private func indexed(_ manifest: ResolvedManifest, _ jobs: [FilePuller.Job]) async throws -> ResolvedManifest {
+    private func indexed(_ manifest: ResolvedManifest, _ jobs: [FilePuller.Job], find: @escaping IndexFinder)
+        async throws -> ResolvedManifest
+    {
         try await lookups.run(manifest.request.reference.name) { @Sendable [files, images] in
             let claim: FileLedger.Claim = files.ledger.claim(jobs.reduce(into: [:]) { $0[$1.layer] = $1.access })
             defer { files.ledger.end(claim) }
@@ -174,7 +210,7 @@ struct ModelPuller {
                     if error.refusal == .notFound { absent.insert(layer.diffID) }
                 }
             }
-            let after: ResolvedManifest = await images.indexes.indexed(before)
+            let after: ResolvedManifest = await find(before)
             let added: Set<Digest> = absent.subtracting(after.missingLayers.map(\.diffID))
             for job in jobs where added.contains(job.layer) && !claim.isContested(job.layer) {
                 try await files.ledger.record(job.access, to: job.layer)

@@ -53,7 +53,6 @@ struct ImagePuller {
         try manifest.checkDeviceLimit()
         var missing = manifest.missingDiffIDs
         guard !missing.isEmpty else { return manifest }
-        if manifest.request.isRetention { throw PullRequest.NotLazy() }
         // When room is made, the gate spares layers that were asked for.
         for layer in manifest.layers where !layer.isFile && !missing.contains(where: { $0.diffID == layer.diffID }) {
             if try await !puller.keep(layer.diffID) { missing.append(layer) }

@@ -12,14 +12,19 @@ extension AuthorizedImage {
         try await gate.openImage(manifest.digest, mount: mount, blobCount: blobs.count, descriptors: [])
     }
 
+    /// Gives the gate an image that nothing is about to mount, and so a container image without its bootstrap.
+    func store(in gate: GateClient, _ documents: [File], _ blobs: [BlobParts]) async throws -> GateClient.Opened {
+        guard case .oci = manifest.content, !manifest.isModel else {
+            return try await open(in: gate, documents, blobs, mount: false)
+        }
+        return try await gate.openWithoutBootstrap(manifest.digest, documents: documents)
+    }
+
     /// Gives the gate an image that it does not have.
     func open(in gate: GateClient, _ documents: [File], _ blobs: [BlobParts], mount: Bool) async throws
         -> GateClient.Opened
     {
         if case .oci = manifest.content {
-            if manifest.request.isRetention, !manifest.isModel {
-                return try await gate.openWithoutBootstrap(manifest.digest, documents: documents)
-            }
             guard manifest.request.inheritedLayers != nil else {
                 return try await gate.openOCIImage(manifest.digest, mount: mount, documents: documents)
             }

@@ -22,7 +22,8 @@ struct ImageKinds: Sendable {
     let dependencies: ImageDependencies
     let puller: ImagePuller
     let models: ModelPuller
-    let access: LayerAccess
+    /// Nil if no stored chunk index may be used for a new native image.
+    var access: LayerAccess?
 
     func of(_ manifest: ResolvedManifest) -> any ImageKind {
         switch manifest.content {

@@ -100,7 +100,7 @@ package struct ImageOpener {
 
     /// The repository that opens an image decides how it is shared, and not one that is still downloading its parts. The
     /// caller holds the image's lock.
-    private func joinPeers(_ manifest: ResolvedManifest) async {
+    func joinPeers(_ manifest: ResolvedManifest) async {
         if table.states[manifest.digest] == nil,
             let joined = dependencies.cluster?.images.repository(of: manifest.digest),
             joined != manifest.reference.name
@@ -111,7 +111,7 @@ package struct ImageOpener {
     }
 
     /// Peers must not wait for parts and chunks that this node will not have.
-    private func leavePeers(_ manifest: ResolvedManifest) {
+    func leavePeers(_ manifest: ResolvedManifest) {
         dependencies.cluster?.images.part(manifest.digest, alone: table.alone(manifest.keys, but: manifest.digest))
     }
 
@@ -259,8 +259,8 @@ package struct ImageOpener {
     }
 
     /// `ImageAccess.challenge`, for a pulled image that may be new to the node.
-    package func challenge(_ manifest: ResolvedManifest, only: Set<BlobKey>? = nil) async throws -> ResolvedManifest {
-        try await access.challenge(manifest, try await kinds.of(manifest).blobs(isNew: true), only: only)
+    package func challenge(_ manifest: ResolvedManifest) async throws -> ResolvedManifest {
+        try await access.challenge(manifest, try await kinds.of(manifest).blobs(isNew: true), only: nil)
     }
 
     private func openNow(
@@ -268,8 +268,6 @@ package struct ImageOpener {
     ) async throws -> GateProtocol.ImageInfo {
         let manifest: ResolvedManifest = image.manifest
         let known: GateProtocol.ImageInfo? = image.known
-        let isNewShare: Bool = manifest.request.isRetention && known == nil
-        if isNewShare { table.retained.insert(manifest.digest) }
         // The trace is looked for while the parts of the image are fetched, so that it is here before the first read.
         var lookup: TraceLookup? = known == nil ? fetched?.lookup : nil
         if lookup == nil, mount || replaysTrace {
@@ -277,7 +275,6 @@ package struct ImageOpener {
         }
         do {
             await joinPeers(manifest)
-            if isNewShare { try await evictor.kept.withhold(manifest.digest) }
             var (opened, blobs) = try await openKnownOrNew(image, fetched?.documents, mount: mount)
             if image.isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
             var tries = 0
@@ -292,8 +289,7 @@ package struct ImageOpener {
                 // Only now, since containers may be reading layers that the request does not name.
                 if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
                 do throws(AgentError) {
-                    try await adopt(
-                        opened, manifest.keys, isDescribed: true, pulled: manifest.request.isRetention ? [] : blobs)
+                    try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
                     break
                 } catch {
                     tries += 1
@@ -302,18 +298,7 @@ package struct ImageOpener {
                 // The gate was replaced after it opened the image. The new gate has its own handles.
                 (opened, blobs) = try await openKnown(image, mount: mount)
             }
-            // An image with the same blobs may have been removed meanwhile.
-            describe(blobs, isMounted: table.isMounted(manifest.digest))
-            await recorder.record(name, of: manifest, blobs)
-            let kind: any ImageKind = kinds.of(manifest)
-            kind.offerToPeers()
-            noteOrigin(of: manifest)
-            pulls.update()
-            hydrator.start(manifest.digest)
-            if hydrator.requestedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
-            recorder.addLocations(blobs)
-            space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
-            kind.guideReadAhead()
+            await publish(manifest, blobs, name: name)
             if let lookup {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
                 replayer.replay(lookup, manifest, blobs, isComplete: isComplete, isSpaceLow: space.isSpaceLow)
@@ -326,8 +311,24 @@ package struct ImageOpener {
         }
     }
 
+    /// Tells the catalogue, peers and background work about an image that was opened and adopted.
+    func publish(_ manifest: ResolvedManifest, _ blobs: [BlobParts], name: String?) async {
+        // An image with the same blobs may have been removed meanwhile.
+        describe(blobs, isMounted: table.isMounted(manifest.digest))
+        await recorder.record(name, of: manifest, blobs)
+        let kind: any ImageKind = kinds.of(manifest)
+        kind.offerToPeers()
+        noteOrigin(of: manifest)
+        pulls.update()
+        hydrator.start(manifest.digest)
+        if hydrator.requestedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
+        recorder.addLocations(blobs)
+        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
+        kind.guideReadAhead()
+    }
+
     /// Goes back to the layers that containers have of an image, after a request for others has failed.
-    private func restore(after failed: ResolvedManifest) async {
+    func restore(after failed: ResolvedManifest) async {
         guard let keys: [BlobKey] = table.states[failed.digest]?.keys, keys != failed.keys else { return }
         dependencies.fetchQueue.post(.removed(failed.digest, failed.keys.filter { !keys.contains($0) }))
         await toleratingAbsence("cannot restore an image's layers after a failed pull") { () async throws -> Void in
@@ -375,7 +376,7 @@ package struct ImageOpener {
 
     /// Fetches all parts except the bootstrap, describes them to the fetch engine and records them, before a reader can
     /// come.
-    private func prepare(_ manifest: ResolvedManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
+    func prepare(_ manifest: ResolvedManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
         let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
         dependencies.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         describe(blobs, isMounted: mount || table.isMounted(manifest.digest))

@@ -23,7 +23,7 @@ struct NativeImageKind: ImageKind {
     let manifest: ResolvedManifest
     let image: ChunkdImage
     let dependencies: ImageDependencies
-    let access: LayerAccess
+    let access: LayerAccess?
 
     /// The manifest lists the blobs.
     func pull(progress: @escaping PullProgress) -> ResolvedManifest { manifest }
@@ -69,11 +69,11 @@ struct NativeImageKind: ImageKind {
     /// An index leads to the chunks on this node, and its digest is one of the image's diff IDs. So a manifest that pairs
     /// it with another blob has to supply it.
     private func index(of blob: ChunkdImage.Blob, isNew: Bool) async throws -> [UInt8] {
-        let isKnown: Bool = isNew ? await access.isKnown(blob.pair, to: manifest.request) : true
+        let isKnown: Bool = isNew ? await access?.isKnown(blob.pair, to: manifest.request) == true : true
         let bytes: [UInt8] = try await small(.index, blob.index.digest, size: blob.index.size, mayBeStored: isKnown) {
             try await dependencies.registry(for: manifest).blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
         }
-        if !isKnown { access.note(blob.pair, by: manifest.request) }
+        if !isKnown { access?.note(blob.pair) }
         return bytes
     }
 

@@ -1,3 +1,4 @@
+import Access
 import Catalogue
 import ChunkCore
 import Cluster
@@ -6,7 +7,6 @@ import Eviction
 import FairShare
 import Fetching
 import Foundation
-import Glibc
 import Gossip
 import ImageState
 import LayerPulls
@@ -45,14 +45,12 @@ final class HeldImages {
         fileprivate var traceHolder: NodeName?
         /// Kept while its index is awaited, so that the registry is asked once.
         fileprivate var resolved: ResolvedManifest?
-    }
-
-    /// docs/internals/formats/holders.md, "The ledger".
-    private struct Ledger: Codable, Equatable {
-        var images: [RetentionOffer] = []
-        var retained: [Digest] = []
-        var inContainerd: [Digest]?
-        var claims: [String: UInt64] = [:]
+        /// The last nodes that have offered it, which may describe it.
+        fileprivate var offerers: [NodeName] = []
+        /// Whether it is kept on a member's description, and was then offered as public.
+        fileprivate var isDisputed: Bool = false
+        /// Whether the registry has refused it. An offer as public then counts for nothing.
+        fileprivate var wasRefused: Bool = false
     }
 
     nonisolated static let maxImages: Int = 1024
@@ -60,6 +58,8 @@ final class HeldImages {
     static let lifetime: Duration = HolderContact.renewal * 3
     private static let maxSources: Int = 4
     private static let traceAttempts: Int = 5
+    /// The attempts after which the layers that have an index are kept, while the others are still awaited.
+    private static let attemptsForAll: Int = 6
     /// Shared by `FairShare`, so one repository has four.
     private static let opensAtOnce: Int = 8
     private static let openTimeout: Duration = .seconds(300)
@@ -75,8 +75,10 @@ final class HeldImages {
     private let peers: RetentionPeers
     private let path: String
     private let indexAttempts: Int
-    private var saved = Ledger()
+    private var saved = RetentionLedger()
     private var hasRoom: Bool = false
+    /// By image, the entry of its subset.
+    private var subsets: [Digest: Digest] = [:]
     private var opening: [Digest: [BlobKey]] = [:]
     private var running: [Digest: (repository: String, task: Task<Void, Never>)] = [:]
     private var opener: ImageOpener { access.opener }
@@ -94,9 +96,17 @@ final class HeldImages {
     var offers: [Digest: RetentionOffer] { entries.compactMapValues { $0.obstacle == nil ? $0.offer : nil } }
 
     func obstacle(to image: Digest) -> RetentionProgress.Reason? {
+        if let subset = subsets[image].flatMap({ entries[$0] }), entries[image].map({ $0.obstacle != nil }) ?? true,
+            Set(subset.offer.ids).isSuperset(of: entries[image]?.offer.ids ?? [])
+        {
+            return obstacle(to: subset.offer.manifest)
+        }
         guard let entry = entries[image] else { return .noSpace }
         return entry.obstacle ?? (entry.changedAt != nil && !entry.isSettled || entry.trace != nil ? .copying : nil)
     }
+
+    /// The image in the gate that stands for an offered one.
+    func stored(_ image: Digest) -> Digest { table.states[image] == nil ? subsets[image] ?? image : image }
 
     // MARK: - Offers
 
@@ -109,12 +119,11 @@ final class HeldImages {
             repository: repository)
         if opener.peers.policy.policy(of: repository) == .none { fresh.obstacle = .unshared }
         var entry: Entry = entries[offer.manifest] ?? fresh
-        // Another repository may admit this node.
-        if entry.repository != repository, [.unshared, .unauthorized, .unavailable].contains(entry.obstacle),
-            running[offer.manifest] == nil
-        {
-            entry = fresh
-        }
+        // Another repository may admit this node, and a member may have named a false one.
+        let isStuck: Bool =
+            [.unshared, .unauthorized, .unavailable].contains(entry.obstacle)
+            || entry.obstacle == .noIndex && entry.offer.isEntrusted == true
+        if entry.repository != repository, isStuck, running[offer.manifest] == nil { entry = fresh }
         let lastUsed: UInt64 = min(offer.lastUsed, UInt64(max(0, WallClock.seconds)) + 60)
         if lastUsed > entry.offer.lastUsed {
             entry.offer.lastUsed = lastUsed
@@ -124,6 +133,17 @@ final class HeldImages {
         if offer.isPublic == true, entry.offer.isPublic != true, entry.obstacle != nil, entry.repository == repository {
             entry.offer.isPublic = true
             entry.resolved = nil
+        }
+        if offer.isPublic == true, entry.offer.isEntrusted == true, entry.repository == repository {
+            entry.isDisputed = entry.obstacle == nil && entry.offer.subsetOf == nil
+        }
+        // The first offer may have come from a node on which containerd had unpacked some layers.
+        if !entry.isVerified, entry.offer.subsetOf == nil, offer.layers.count > entry.offer.layers.count {
+            entry.offer.layers = offer.layers
+        }
+        if access.entruster != nil, !entry.offerers.contains(peer) {
+            entry.offerers = entry.offerers.suffix(Self.maxSources - 1) + [peer]
+            entry.retryAt = min(entry.retryAt, .now + .seconds(5))
         }
         entry.offeredAt = .now
         entry.offer.add(names: offer.names ?? [])
@@ -138,6 +158,11 @@ final class HeldImages {
         if offer.residentChunks == 0, offer.traceChunks > 0, peer != peers.own.name { entry.traceHolder = peer }
         entries[offer.manifest] = entry
         changes.wake()
+        guard let subset: Digest = subsets[offer.manifest], entries[subset]?.repository == repository else { return }
+        // A trace numbers the blobs of the whole image.
+        var forwarded: RetentionOffer = offer
+        (forwarded.manifest, forwarded.traceChunks) = (subset, 0)
+        take(forwarded, from: peer)
     }
 
     /// Follows the gate's images, keeps the limits, and begins the attempts that are due.
@@ -156,6 +181,7 @@ final class HeldImages {
             if entry.obstacle == .noSpace, hasRoom, !entry.isVerified { entries[image]?.obstacle = .copying }
             if entry.obstacle != nil, entry.offeredAt + Self.lifetime < .now { entries[image] = nil }
         }
+        dropReplacedSubsets()
         table.retained = table.retained.filter { running[$0] != nil || table.states[$0]?.info.mounted == false }
         for image in overflow() { entries[image] = nil }
         visibility?.offeredAsPublic.withLock { all in
@@ -167,6 +193,16 @@ final class HeldImages {
         }
         tellPeers()
         beginAttempts()
+    }
+
+    /// The layers of a subset stay in the gate, with the image that replaces it.
+    private func dropReplacedSubsets() {
+        subsets = subsets.filter { entries[$0.value] != nil }
+        for (image, entry) in entries where running[image] == nil {
+            guard let whole: Digest = entry.offer.subsetOf else { continue }
+            let others: [Entry] = [whole, subsets[whole]].compactMap { $0 == image ? nil : $0.flatMap { entries[$0] } }
+            if others.contains(where: { $0.obstacle == nil }) { entries[image] = nil }
+        }
     }
 
     /// Catches up with what containerd has pulled and removed while this process was away.
@@ -197,7 +233,8 @@ final class HeldImages {
         let due = entries.filter { image, entry in
             guard running[image] == nil, entry.retryAt <= .now, entry.obstacle != .noSpace, entry.obstacle != .unshared
             else { return false }
-            return entry.obstacle == nil ? entry.trace != nil : hasRoom || table.states[image] != nil
+            return entry.obstacle == nil
+                ? entry.trace != nil || entry.isDisputed : hasRoom || table.states[image] != nil
         }
         var waiting: [(key: Digest, value: Entry)] = due.sorted { $0.value.retryAt < $1.value.retryAt }
         while let next: Int = FairShare.next(
@@ -206,6 +243,7 @@ final class HeldImages {
             let (image, entry): (Digest, Entry) = waiting.remove(at: next)
             let task = Task {
                 if entry.obstacle != nil { await open(entry) }
+                if entry.isDisputed { await settleDispute(entry.offer) }
                 await copyTrace(of: image)
                 running[image] = nil
                 // A new holder would otherwise make a plan of all layers for every few images.
@@ -256,6 +294,7 @@ final class HeldImages {
             entries[image]?.offer.layers = layers
             entries[image]?.offer.traceChunks = 0
             entries[image]?.offer.isPublic = opener.dependencies.cluster?.images.isPublic(image)
+            if entries[image]?.offer.isPublic == true { entries[image]?.offer.isEntrusted = nil }
             entries[image]?.isVerified = true
             entries[image]?.isSettled = false
             entries[image]?.resolved = nil
@@ -268,6 +307,7 @@ final class HeldImages {
             if reason != .noIndex || entries[image]?.offer.isPublic != entry.offer.isPublic {
                 entries[image]?.resolved = nil
             }
+            if reason == .unauthorized { entries[image]?.wasRefused = true }
             entries[image]?.obstacle = reason
             entries[image]?.failures += 1
             entries[image]?.retryAt =
@@ -280,21 +320,91 @@ final class HeldImages {
     }
 
     private func pull(_ offered: Entry) async throws {
+        let (image, whole): (Digest, RetentionOffer) = (offered.offer.manifest, offered.offer.passedOn)
         var entry: Entry = offered
+        // Another node goes first at each attempt, so that a false description keeps out no true one.
+        let nodes: [NodeName] = entry.offerers.reversed() + [peers.own.name]
+        let first: Int = entry.failures % nodes.count
+        let ordered = Array(nodes[first...] + nodes[..<first])
+        if whole.isPublic != true || entry.wasRefused,
+            let share: Share = try await access.entrusted(whole, by: ordered, stored: stored(whole.manifest))
+        {
+            return try await keep(share, for: entry)
+        }
         // Registries count requests for manifests, so an old one is replaced only once it has an index.
         if entry.failures >= indexAttempts, let old: ResolvedManifest = entry.resolved {
-            _ = try await opener.pull(await opener.resolver.loader.located(old))
+            _ = try await ShareOpener(opener: opener).indexed(Share(manifest: old, evidence: .repository)) { blobs in
+                blobs.count > subsets[image].flatMap { entries[$0] }?.offer.layers.count ?? 0
+            }
             entry.resolved = nil
         }
         var manifest: ResolvedManifest =
-            if let known = entry.resolved { known } else { try await access.resolve(entry.offer) }
-        entries[manifest.digest]?.resolved = manifest
+            if let known = entry.resolved { known } else { try await access.resolve(whole) }
+        entries[image]?.resolved = manifest
         manifest.request.searchesRepositories = entry.resolved == nil || entry.failures % 6 == 0
-        defer { opening[entry.offer.manifest] = nil }
-        try await access.open(manifest, name: entry.offer.reference) {
-            opening[entry.offer.manifest] = $0
-            tellPeers()
+        try await keep(Share(manifest: manifest, evidence: .repository), for: entry)
+    }
+
+    /// Opens the entry's image. If other layers are available than it has, it lists the image with those, and throws.
+    private func keep(_ share: Share, for entry: Entry) async throws {
+        let (image, shares): (Digest, ShareOpener) = (entry.offer.manifest, ShareOpener(opener: opener))
+        entries[image]?.offer.isEntrusted = share.entrusted == nil ? nil : true
+        if share.entrusted != nil, table.states[image]?.info.isPartial == false { return }
+        defer { opening[image] = nil }
+        try await opener.space.keepingLayers(of: share.manifest) {
+            let found: Share = try await shares.indexed(share) { blobs in
+                entry.failures >= Self.attemptsForAll
+                    || Set(blobs.map(RetentionOffer.Layer.id)).isSuperset(of: entry.offer.layers.map(\.id))
+            }
+            guard found.manifest.digest == image else {
+                list(found.manifest, like: image)
+                throw PullRequest.NotLazy()
+            }
+            // Only a registry can say that a commit or a selection of files has this manifest.
+            let name: String? =
+                share.entrusted == nil && entry.offer.subsetOf == nil
+                ? entry.offer.reference : found.manifest.isModel ? nil : found.manifest.request.reference.canonical
+            try await shares.open(found, name: name) {
+                opening[image] = $0
+                tellPeers()
+            }
         }
+    }
+
+    /// Adds an entry for an image's subset, or for the whole image, unless an open subset has as many layers.
+    private func list(_ manifest: ResolvedManifest, like other: Digest) {
+        guard let known: Entry = entries[other], entries.count < 3 * Self.maxImages else { return }
+        var offer: RetentionOffer = known.offer.passedOn
+        if offer.manifest != manifest.digest {
+            if let current = subsets[offer.manifest].flatMap({ entries[$0] }), current.obstacle == nil,
+                current.offer.layers.count >= manifest.keys.count
+            {
+                return
+            }
+            subsets[offer.manifest] = manifest.digest
+            (offer.subsetOf, offer.manifest) = (offer.manifest, manifest.digest)
+            let ids = Set(manifest.keys.map(RetentionOffer.Layer.id))
+            offer.layers = offer.layers.filter { ids.contains($0.id) }
+        }
+        guard entries[manifest.digest] == nil else { return }
+        entries[manifest.digest] = Entry(
+            offer: offer, repository: known.repository, sources: known.sources, usedAt: known.usedAt,
+            resolved: known.resolved, offerers: known.offerers)
+    }
+
+    /// Peers look for a public image under other names, so a member must not be able to make it private.
+    private func settleDispute(_ offer: RetentionOffer) async {
+        entries[offer.manifest]?.isDisputed = false
+        entries[offer.manifest]?.retryAt = .now + .seconds(5)
+        // A refusal confirms the description, and after an outage the next offer repeats the question.
+        let isPublic: Bool? = try? await opener.dependencies.registry.onBehalfOfPeer(for: Reference(offer.reference)) {
+            try await withTimeout(Self.openTimeout) { try await self.access.turnsOutPublic(offer) }
+        }
+        guard isPublic == true else { return }
+        entries[offer.manifest]?.offer.isPublic = true
+        entries[offer.manifest]?.offer.isEntrusted = nil
+        entries[offer.manifest]?.wasRefused = false
+        await reopen([offer.manifest])
     }
 
     private func copyTrace(of image: Digest) async {
@@ -316,13 +426,7 @@ final class HeldImages {
 
     /// Without a readable ledger, public images count as this node's own, and are offered as such.
     func restore() async {
-        let found: Ledger? = await opener.dependencies.disk.run { [path] in
-            tolerating("cannot read the ledger of retention", mayBeMissing: true) {
-                try JSONDecoder().decode(
-                    Ledger.self, from: Data(File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64 << 20)))
-            }
-        }
-        saved = found ?? Ledger()
+        saved = await opener.dependencies.disk.run { [path] in RetentionLedger.read(path) }
         table.retained = Set(saved.retained)
         table.inContainerd.formUnion(saved.inContainerd ?? [])
         for (hex, bits) in saved.claims { if let id = Digest(hex: hex) { claims[id] = bits } }
@@ -330,15 +434,17 @@ final class HeldImages {
             guard let repository = offer.repository, opener.peers.policy.policy(of: repository) != .none else {
                 continue
             }
+            if offer.isEntrusted == true, access.entruster == nil { continue }
             entries[offer.manifest] = Entry(
                 offer: offer, repository: repository, obstacle: nil, changedAt: nil, isVerified: true)
+            if let whole: Digest = offer.subsetOf { subsets[whole] = offer.manifest }
             if offer.isPublic == true { visibility?.offeredAsPublic.withLock { $0[offer.manifest] = repository } }
         }
         table.withShare = Set(entries.keys)
     }
 
     func save() async {
-        let ledger = Ledger(
+        let ledger = RetentionLedger(
             images: offers.values.sorted { $0.manifest < $1.manifest }, retained: table.retained.sorted(),
             inContainerd: table.inContainerd.sorted(),
             claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value })

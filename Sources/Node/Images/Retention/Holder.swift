@@ -69,8 +69,8 @@ final class Holder {
         self.peers = peers
         budget = settings.cluster.retainBytes
         images = HeldImages(
-            RetentionOpener(opener: opener), peers,
-            path: settings.stateDirectory + "/agent/retention.json", hasIndexer: settings.indexer.address != nil)
+            RetentionOpener(opener: opener, entruster: ImageEntruster(opener, peers, settings)), peers,
+            path: RetentionLedger.path(in: settings), hasIndexer: settings.indexer.address != nil)
     }
 
     func answer(_ request: RetentionRequest, from peer: NodeName) -> RetentionReply {

@@ -15,9 +15,13 @@ struct RetentionOffer: Codable, Equatable, Sendable {
         let chunks: UInt32
 
         init(_ key: BlobKey, _ info: GateProtocol.BlobInfo) {
-            id = SHA256.hash(Array("chunkd retained layer 1\0".utf8) + key.blob.rawBytes + key.index.rawBytes)
+            id = Self.id(of: key)
             bytes = info.rawSize
             chunks = info.chunkCount
+        }
+
+        static func id(of key: BlobKey) -> Digest {
+            SHA256.hash(Array("chunkd retained layer 1\0".utf8) + key.blob.rawBytes + key.index.rawBytes)
         }
 
         var segments: RetentionSegments { RetentionSegments(chunkCount: Int(chunks), rawSize: bytes) }
@@ -25,7 +29,7 @@ struct RetentionOffer: Codable, Equatable, Sendable {
 
     private static let nameLimit: (count: Int, bytes: Int) = (3, 255)
 
-    let manifest: Digest
+    var manifest: Digest
     /// Pinned by a digest.
     var reference: String
     /// Unix seconds.
@@ -38,6 +42,17 @@ struct RetentionOffer: Codable, Equatable, Sendable {
     var names: [String]?
     /// Whether the sender shares it with every member. A holder checks that with the registry.
     var isPublic: Bool?
+    /// Only in a holder's own records: the image of which `manifest` is a subset, and which `reference` names.
+    var subsetOf: Digest?
+    /// The same: whether the holder keeps it on a member's description.
+    var isEntrusted: Bool?
+
+    /// The offer as other nodes know it.
+    var passedOn: RetentionOffer {
+        var offer: RetentionOffer = self
+        (offer.manifest, offer.subsetOf, offer.isEntrusted) = (subsetOf ?? manifest, nil, nil)
+        return offer
+    }
 
     var ids: [WireID] { layers.map { WireID($0.id) } }
 
@@ -62,8 +77,15 @@ struct RetentionOffer: Codable, Equatable, Sendable {
 }
 
 struct RetentionRequest: Codable, Sendable {
+    struct Page: Codable, Sendable {
+        let manifest: Digest
+        let offset: Int
+    }
+
     static let maxImages: Int = 64
 
+    /// A holder's request for a part of an `EntrustedImage`. The other fields are then ignored.
+    var entrust: Page?
     /// The offers that have changed, or are due for renewal.
     var offers: [RetentionOffer] = []
     /// Earlier offers whose state is wanted.
@@ -77,6 +99,8 @@ struct RetentionReply: Codable, Sendable {
     var states: [String: String] = [:]
     /// Nil until the holder has read its disk.
     var inventory: Data?
+    /// The requested part of an `EntrustedImage`.
+    var entrusted: Data?
 
     /// The state of an image of which the holder has all of its share that is available.
     static let held: String = "held"

@@ -2,9 +2,9 @@ import Access
 import Catalogue
 import ChunkCore
 import Cluster
-import Eviction
 import FetchScheduling
 import Fetching
+import Gossip
 import ImageState
 import LayerPulls
 import LinuxSystem
@@ -12,11 +12,14 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Opens an offered image without its data: docs/internals/formats/holders.md, "Access".
+/// Decides whether a holder may keep an offered image, and gets its manifest: docs/internals/formats/holders.md, "Access".
 @ImageActor
 struct RetentionOpener {
     let opener: ImageOpener
+    /// Nil without `cluster.trustHolders`.
+    let entruster: ImageEntruster?
 
+    private var registry: RegistryClient { opener.dependencies.registry }
     private var allowsPrivateImages: Bool { opener.dependencies.cluster?.retention.lacksHolderRole == false }
 
     static var privateImage: RegistryError { RegistryError(.unauthorized, "private images need the holder role") }
@@ -24,6 +27,52 @@ struct RetentionOpener {
     /// Whether an open image must stay out of offers and inventories.
     func isWithheld(_ image: Digest) -> Bool {
         !allowsPrivateImages && opener.dependencies.cluster?.images.isPrivate(image) == true
+    }
+
+    /// A private image, as the first of these nodes describes it. Nil if none does, or the registry must decide.
+    /// - Parameter stored: what this node has of the image, which it can describe itself.
+    func entrusted(_ offer: RetentionOffer, by nodes: [NodeName], stored: Digest) async throws -> Share? {
+        let image: Reference = try Reference(offer.reference).byDigest(offer.manifest)
+        guard let entruster, allowsPrivateImages,
+            [.byCredentials, .manifest].contains(opener.peers.policy.policy(of: image.name)),
+            opener.dependencies.cluster?.images.isPublic(offer.manifest) == false
+        else { return nil }
+        // Whatever peers lack is requested without credentials, which a member must not be able to borrow.
+        let requester = Requester(RequestCredentials(isExclusive: true), for: image)
+        for node in nodes {
+            let isOwn: Bool = node == entruster.peers.own.name
+            guard
+                let found = isOwn
+                    ? await entruster.describe(stored) : await entruster.fetch(offer.manifest, from: node),
+                var manifest = tolerating(
+                    "cannot use a peer's description of an image", { try found.resolved(as: image, for: requester) })
+            else { continue }
+            manifest.sharing[image.name] = await opener.peers.policy.sharing(of: image.name, manifest: manifest.bytes) {
+                false
+            }
+            manifest.request.priority = .preheat
+            manifest.request.searchesRepositories = false
+            // `MetadataSweeper` finds the files of an image that is never opened by its manifest.
+            try await opener.dependencies.store(.manifest, manifest.digest, manifest.bytes)
+            return Share(manifest: manifest, evidence: .member(found))
+        }
+        return nil
+    }
+
+    /// Whether the registry serves an image to anyone, although a member has described it as private.
+    func turnsOutPublic(_ offer: RetentionOffer) async throws -> Bool {
+        let image: Reference = try Reference(offer.reference).byDigest(offer.manifest)
+        if image.isHub {
+            _ = try await resolve(offer)
+            return await registry.isAnonymous(image)
+        }
+        let stored: ResolvedManifest = try await opener.resolver.storedManifest(offer.manifest)
+        let file: Descriptor? = stored.isModel ? stored.document.layers.max { $0.size < $1.size } : nil
+        guard await registry.anonymous(at: image.registry).consent(to: image, file: file) == .given else {
+            return false
+        }
+        await registry.visibility?.note(.anonymous, on: image)
+        return true
     }
 
     /// The manifest, as its registry gives it to this node's own credentials.
@@ -39,7 +88,6 @@ struct RetentionOpener {
         if isPrivate, !allowsPrivateImages { throw Self.privateImage }
         if isPrivate { try await opener.resolver.proveDownload(of: manifest) }
         manifest.request.priority = .preheat
-        manifest.request.isRetention = true
         manifest.request.provenFiles = Monitor([:])
         return manifest
     }
@@ -57,20 +105,6 @@ struct RetentionOpener {
             throw RegistryError(.unreachable, "\(image.registry) does not answer requests without credentials")
         }
         return true
-    }
-
-    /// - Parameter willShare: gets its blobs before peers can ask for them.
-    func open(_ manifest: ResolvedManifest, name: String, willShare: ([BlobKey]) -> Void) async throws {
-        try await opener.space.keepingLayers(of: manifest) {
-            let pulled: ResolvedManifest = try await opener.pull(await opener.resolver.loader.located(manifest))
-            let foreign: Set<BlobKey> = opener.access.stored.foreignBlobs(of: pulled)
-            if !foreign.isEmpty { _ = try await opener.challenge(pulled, only: foreign) }
-            willShare(pulled.keys)
-            // The node may have pulled it meanwhile. A pull for containers would go with its snapshots.
-            if opener.table.states[manifest.digest]?.info.isPartial != false {
-                _ = try await opener.open(pulled, name: name, mount: false)
-            }
-        }
     }
 
     nonisolated static func reason(for error: any Error) -> RetentionProgress.Reason {

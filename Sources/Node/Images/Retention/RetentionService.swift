@@ -29,6 +29,7 @@ package final class RetentionService {
     private var admitted: Holder?
     private let cluster: ClusterNode
     private let used: UsedImages
+    private let entruster: ImageEntruster?
     private let hasIndexer: Bool
     private var hasHolders: Bool = false
     private var offers: [Digest: RetentionOffer] = [:]
@@ -46,6 +47,7 @@ package final class RetentionService {
     ) {
         self.cluster = cluster
         used = UsedImages(opener)
+        entruster = ImageEntruster(opener, cluster.retention, settings)
         hasIndexer = settings.indexer.address != nil
         holder = settings.cluster.retainBytes > 0 ? Holder(opener, cluster.retention, settings) : nil
     }
@@ -53,15 +55,29 @@ package final class RetentionService {
     /// Call it before anything is evicted or served.
     package func restore() async {
         await holder?.images.restore()
-        cluster.retention.handler.withLock { [weak holder] handler in
-            handler = { [weak holder] bytes, peer in
+        cluster.retention.handler.withLock { [weak self] handler in
+            handler = { [weak self] bytes, peer in
                 guard let request = try? JSONDecoder().decode(RetentionRequest.self, from: Data(bytes)),
                     request.offers.count <= RetentionRequest.maxImages, request.images.count <= HeldImages.maxImages,
-                    let reply: RetentionReply = await holder?.answer(request, from: peer)
+                    let reply: RetentionReply = await self?.answer(request, from: peer)
                 else { return nil }
                 return tolerating("cannot answer an offer") { Array(try JSONEncoder().encode(reply)) }
             }
         }
+    }
+
+    func answer(_ request: RetentionRequest, from peer: NodeName) async -> RetentionReply? {
+        guard let page: RetentionRequest.Page = request.entrust else { return holder?.answer(request, from: peer) }
+        return await entruster?.answer(page, with: holder?.images.stored(page.manifest) ?? page.manifest, to: peer)
+    }
+
+    /// The references of the images that no holder may keep, and on a holder of those that it may not keep itself.
+    package func unauthorizedImages() -> [String] {
+        guard hasHolders else { return [] }
+        let own: [RetentionOffer] = used.offers.values.filter { statuses[$0.manifest]?.reason == .unauthorized }
+        let refused: [RetentionOffer] = (admitted?.images.entries.values.filter { $0.obstacle == .unauthorized } ?? [])
+            .map(\.offer).filter { admitted?.images.obstacle(to: $0.manifest) == .unauthorized }
+        return Set((own + refused).map { $0.names?.first ?? $0.reference }).sorted()
     }
 
     /// Runs until it is cancelled.
@@ -177,8 +193,9 @@ package final class RetentionService {
             ownContact.note(RetentionReply(), to: request, sentAt: now)
             for offer in request.offers { holder.images.take(offer, from: cluster.own) }
         }
-        let held: [Digest: RetentionOffer] =
-            holder?.images.offers.filter { selection.areCertified || isPublic($1) } ?? [:]
+        let held: [Digest: RetentionOffer] = (holder?.images.offers.values.map(\.self) ?? [])
+            .filter { selection.areCertified || isPublic($0) }
+            .reduce(into: [:]) { $0[$1.passedOn.manifest] = $1.passedOn }
         let newest: [RetentionOffer] = Self.newest(own.merging(held) { own, _ in own })
         offers = newest.reduce(into: [:]) { $0[$1.manifest] = $1 }
         await updateStatuses()
@@ -238,6 +255,9 @@ package final class RetentionService {
             )
         }
         statuses = await Self.statuses(of: images, inventories)
+        for (image, offer) in holder?.images.offers ?? [:] {
+            if let whole: Digest = offer.subsetOf { statuses[image] = statuses[whole] }
+        }
         for image in withheld where offers[image] == nil { statuses[image] = RetentionProgress(reason: .unauthorized) }
         for image in used.unshared { statuses[image] = RetentionProgress(reason: .unshared) }
     }

@@ -28,6 +28,8 @@ package struct LazyIndexLoader: Sendable {
     package var engine: DownloadEngine?
     /// Evicts unused images after the gate had no room for a layer. Returns whether something was removed.
     package var makeRoom: @Sendable () async -> Bool = { false }
+    /// Learns of each layer that the gate has taken by its index.
+    package var onTaken: @Sendable (LayerPair) -> Void
 
     package init(
         node: ImageDependencies, sources: IndexSources, loader: ManifestLoader, layers: KnownLayers,
@@ -40,6 +42,7 @@ package struct LazyIndexLoader: Sendable {
         self.copies = copies
         self.readDeadline = readDeadline
         self.engine = engine
+        onTaken = { layers.noteObtained($0) }
     }
 
     /// Limit of layers whose parts are requested at once, three each: a peer sends one node 16 answers at a time.
@@ -96,11 +99,25 @@ package struct LazyIndexLoader: Sendable {
     /// Gives the gate layers that it does not have, if it trusts the indexer that has attested them. Returns the
     /// manifest with those layers. An image without an index, or with a bad one, is as before.
     package func indexed(_ manifest: ResolvedManifest) async -> ResolvedManifest {
+        await lookUp(manifest, keys: nil, conclude)
+    }
+
+    /// The same without counting or reporting the result.
+    /// - Parameter keys: those of the layers; nil to derive them.
+    package func lookUp(_ manifest: ResolvedManifest, keys: LayerKeys.Keys?) async -> ResolvedManifest {
+        await lookUp(manifest, keys: keys) { _, _ in }
+    }
+
+    private func lookUp(
+        _ manifest: ResolvedManifest, keys given: LayerKeys.Keys?, _ conclude: (Progress, IndexSources.Failures) -> Void
+    ) async -> ResolvedManifest {
         if manifest.missingLayers.isEmpty { return manifest }
         var progress: Progress = Progress(manifest: manifest)
         sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
         if let keys = copies?.keys, keys.applies(to: manifest) {
-            progress.keys = Task { await keys.keys(of: manifest.missingDiffIDs, in: manifest) }
+            progress.keys = Task {
+                if let given { given } else { await keys.keys(of: manifest.missingDiffIDs, in: manifest) }
+            }
             let large: [OCIImage.Layer] = manifest.missingDiffIDs.filter { $0.isStreamed(within: readDeadline) }
             progress.streamable = Set(large.map(\.diffID))
         }
@@ -115,7 +132,7 @@ package struct LazyIndexLoader: Sendable {
             }
         }
         await findByLayer(&progress, &failures)
-        if mayBeLazy, !Task.isCancelled, !manifest.request.isRetention { conclude(progress, failures) }
+        if mayBeLazy, !Task.isCancelled { conclude(progress, failures) }
         explain(&progress, failures)
         await keepForPeers(progress)
         await sources.exchange?.announce(manifest)
@@ -387,7 +404,7 @@ package struct LazyIndexLoader: Sendable {
             case .untrusted: return .untrusted
             case .present: return .taken(attestation: try await attestation, isNew: false)
             case .taken:
-                layers.noteObtained(layer.pair, by: request)
+                onTaken(layer.pair)
                 layers.forget(layer.diffID)
                 if let checkpoints { try await layers.add(checkpoints: checkpoints, of: layer.pair) }
             }

@@ -40,7 +40,8 @@ package struct ImagePeers: Sendable {
         // Visibility is recorded per image, and origins from the catalogue have no digest.
         let reference: Reference = (origin ?? manifest.reference).byDigest(manifest.digest)
         if let decided = manifest.sharing[reference.name] { return decided }
-        return await policy.sharing(of: reference.name, manifest: manifest.bytes) {
+        // Peers know the layers of a subset as those of the whole image.
+        return await policy.sharing(of: reference.name, manifest: manifest.image.whole?.manifest ?? manifest.bytes) {
             await dependencies.registry.isAnonymous(reference, model: manifest.isModel ? manifest.document : nil)
         }
     }

@@ -1,0 +1,23 @@
+import ChunkCore
+import Foundation
+import Glibc
+import LinuxSystem
+import Settings
+
+/// docs/internals/formats/holders.md, "The ledger". A value.
+struct RetentionLedger: Codable, Equatable {
+    var images: [RetentionOffer] = []
+    var retained: [Digest] = []
+    var inContainerd: [Digest]?
+    var claims: [String: UInt64] = [:]
+
+    static func path(in settings: AgentSettings) -> String { settings.stateDirectory + "/agent/retention.json" }
+
+    /// Empty if it is missing or damaged. It blocks.
+    static func read(_ path: String) -> RetentionLedger {
+        tolerating("cannot read the ledger of retention", mayBeMissing: true) {
+            try JSONDecoder().decode(
+                Self.self, from: Data(File(path: path, flags: O_RDONLY | O_NOFOLLOW).contents(limit: 64 << 20)))
+        } ?? RetentionLedger()
+    }
+}
