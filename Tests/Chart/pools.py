@@ -34,6 +34,19 @@ def agents(objects: Objects, target: Any) -> list[str]:
     return found
 
 
+def check_private_images() -> None:
+    """Every lazy agent trusts the holders if the values say so, and only holders get their credentials."""
+    pools = "--set=retain.size=1GiB,retain.nodes.label=pool,retain.nodes.values={a},mirror.nodes.label=os,mirror.nodes.values={b}"
+    for is_trusted in False, True:
+        files = render(None, CHART, pools, *["--set=retain.trustHolders=true"] * is_trusted)["ConfigMap", "chunkd"]["data"]
+        found = [yaml.safe_load(files[name])["cluster"].get("trustHolders", False) for name in ("config.yaml", "mirror.yaml")]
+        expect(found == [is_trusted, False], f"cluster.trustHolders is {found}")
+    objects = render(None, CHART, pools, "--set=retain.pullSecret=logins-of-holders,retain.hubTokenSecret=token-of-holders")
+    for text in "logins-of-holders", "token-of-holders", "CHUNKD_DOCKER_CONFIG", "HF_TOKEN_PATH":
+        users = [name for (_, name), item in objects.items() if text in str(item)]
+        expect(users == ["chunkd-retain"], f"{text} is in {users}")
+
+
 def check_holder_role() -> None:
     """Exactly the agents with a budget get it."""
     modes = {"issuer": "", "generated": "", "certManager": ",certificates.certManager.issuer.name=ca"}
@@ -132,6 +145,7 @@ def main() -> None:
     check_notes()
     check_label_without_values()
     check_holder_role()
+    check_private_images()
     objects = render(None, CHART, HOOKS, "--values", str(CHART / "ci/pools.yaml"))
     for labels, wanted in [({}, "lazy"), ({"os": "talos"}, "mirror"), ({"pool": "system"}, "50GiB"),
                            ({"os": "talos", "pool": "system"}, "mirror")]:

@@ -77,6 +77,14 @@ retain:
     label: ""
     # -- Values of that label. If empty, all nodes but mirror-only ones.
     values: []
+  # -- Give those nodes the manifests and keys of the private images and models that other nodes have pulled
+  # (`cluster.trustHolders`). They then retain these without credentials, and root on one of them can read them all.
+  trustHolders: false
+  # -- Without that: a pull Secret in the release's namespace, with which those nodes pull what they retain. Only their
+  # agents mount it, and use it in place of `chunkd.dockerConfig`.
+  pullSecret: ""
+  # -- The same for models: a Secret with the key `token`, which those agents use in place of `hub.tokenSecret`.
+  hubTokenSecret: ""
 
 gate:
   # -- Directory on the node where chunkgate is installed. It must be writable and not mounted `noexec`.

@@ -706,3 +706,14 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdAgentsMissing"}', value: 1}
+  - name: the holders refuse one node's private images, and another's only for a while
+    interval: 1m
+    input_series:
+      - {series: 'chunkd_retention_images{copies="0", reason="unauthorized", instance="a", job="k"}', values: 2x30}
+      - {series: 'chunkd_retention_images{copies="0", reason="unauthorized", instance="b", job="k"}', values: 1x5 0x25}
+      - {series: 'chunkd_retention_images{copies="2", reason="none", instance="b", job="k"}', values: 1x30}
+    promql_expr_test:
+      - eval_time: 20m
+        expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        exp_samples:
+          - {labels: '{alertname="ChunkdPrivateImagesNotRetained", instance="a"}', value: 1}

@@ -212,6 +212,13 @@ groups:
         annotations:
           summary: Registries served {{ $value | humanize1024 }}B in the last hour, over 80% of all downloads
           description: The nodes see each other but share little. This is expected if each image runs on only one node.
+      - alert: ChunkdPrivateImagesNotRetained
+        expr: sum by (instance, job) (chunkd_retention_images{reason="unauthorized"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: The holders may not keep {{ $value }} private images of {{ $labels.instance }}
+          description: chunkctl doctor on that node names them. Set retain.trustHolders, or give the holders credentials.
       - alert: ChunkdPreheatFailing
         # A retry takes an image out of this state for a moment.
         expr: max_over_time(chunkd_preheat_images{state="failed"}[5m]) > 0

@@ -152,6 +152,9 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
 {{- $_ := unset $all.preheat "images" -}}
+{{- if and .Values.retain.trustHolders $mode.peers (not .Values.mirrorOnly) -}}
+{{- $_ := set $all.cluster "trustHolders" true -}}
+{{- end -}}
 {{- if .Values.mirrorOnly -}}
 {{- $_ := unset $all.cluster "retain" -}}
 {{- $_ := mergeOverwrite $all.mirror (dict "enabled" true "only" true "listen" (printf "127.0.0.1:%d" (int64 .Values.mirror.port))) -}}

@@ -14,6 +14,8 @@
 {{- $hasBlobs := ternary .Values.mirror.containerdRoot (and $is.snapshots $is.peers) $isMirror }}
 {{- $fromNode := $is.zoneFromNode }}
 {{- $name := include "chunkd.fullname" . }}
+{{- $holderSecrets := ternary (.Values.retain | default dict) dict (and (not $isMirror) (not (empty $isHolder))) }}
+{{- $hubToken := $holderSecrets.hubTokenSecret | default .Values.hub.tokenSecret }}
 {{- $configuration := fromYaml (include "chunkd.configuration" .) }}
 apiVersion: apps/v1
 kind: DaemonSet
@@ -155,8 +157,11 @@ spec:
             {{- if eq .Values.zone.from "podLabel" }}
             - {name: CHUNKD_CLUSTER_ZONE, valueFrom: {fieldRef: {fieldPath: "metadata.labels['{{ .Values.zone.label }}']"}}}
             {{- end }}
-            {{- if .Values.hub.tokenSecret }}
+            {{- if $hubToken }}
             - {name: HF_TOKEN_PATH, value: /etc/chunkd/hub/token}
+            {{- end }}
+            {{- if $holderSecrets.pullSecret }}
+            - {name: CHUNKD_DOCKER_CONFIG, value: /etc/chunkd/holder/.dockerconfigjson}
             {{- end }}
             {{- if .Values.hub.service }}
             - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
@@ -212,8 +217,11 @@ spec:
             {{- end }}
             - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
             - {name: labels, mountPath: /run/labels, readOnly: true}
-            {{- if .Values.hub.tokenSecret }}
+            {{- if $hubToken }}
             - {name: hub-token, mountPath: /etc/chunkd/hub, readOnly: true}
+            {{- end }}
+            {{- if $holderSecrets.pullSecret }}
+            - {name: holder-secret, mountPath: /etc/chunkd/holder, readOnly: true}
             {{- end }}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
         {{- if $is.labelsFromNode }}
@@ -308,9 +316,12 @@ spec:
         - {name: workload-api, csi: {driver: csi.spiffe.io, readOnly: true}}
         - {name: spiffe-helper, configMap: {name: {{ include "chunkd.fullname" . }}-spiffe-helper}}
         {{- end }}
-        {{- with .Values.hub.tokenSecret }}
+        {{- with $hubToken }}
         # A missing Secret must not keep the agent from serving reads.
         - {name: hub-token, secret: {secretName: {{ . | quote }}, optional: true}}
+        {{- end }}
+        {{- with $holderSecrets.pullSecret }}
+        - {name: holder-secret, secret: {secretName: {{ . | quote }}, optional: true}}
         {{- end }}
         {{- with .Values.agent.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 {{- end }}
