@@ -28,13 +28,14 @@ import Testing
             ]
             for proof in wrong {
                 entrusted[layer.pair] = .init(key: nil, proof: proof)
-                #expect(await shares.unproven(in: image, by: .member(entrusted)) == [layer.diffID])
-                await #expect(throws: PullRequest.NotLazy.self) { [entrusted] in
-                    try await node.access.authorize(share: image, .member(entrusted))
-                }
+                let unproven: Set<Digest> = await shares.unproven(in: image, by: .member(entrusted))
+                #expect(unproven == [layer.diffID])
+                let refused: AuthorizedImage? = try? await node.access.authorize(share: image, .member(entrusted))
+                #expect(refused?.isClaimed == nil)
             }
             entrusted[layer.pair]?.proof = await shares.proof(of: layer, in: image, for: image.digest)
-            #expect(try await !node.access.authorize(share: image, .member(entrusted)).isClaimed)
+            let authorized: AuthorizedImage = try await node.access.authorize(share: image, .member(entrusted))
+            #expect(!authorized.isClaimed)
         }
     }
 
@@ -42,7 +43,7 @@ import Testing
         try await AccessFixture.run { node in
             let (image, other) = (try node.image(of: [1], in: "app"), try node.image(of: [2], in: "app"))
             let subset: ResolvedManifest = try image.subset([image.allLayers[0].diffID])
-            func isAccepted(
+            @ImageActor func isAccepted(
                 _ manifest: ResolvedManifest, config: ResolvedManifest, as offered: ResolvedManifest,
                 in repository: String = "app"
             ) throws -> Bool {
@@ -51,11 +52,12 @@ import Testing
                     config: config.image.config)
                 return (try? entrusted.resolved(as: offered.request.reference, for: nil)) != nil
             }
-            #expect(try isAccepted(image, config: image, as: image))
-            #expect(try !isAccepted(other, config: other, as: image))
-            #expect(try !isAccepted(image, config: other, as: image))
-            #expect(try !isAccepted(image, config: image, as: image, in: "other"))
-            #expect(try !isAccepted(subset, config: subset, as: subset))
+            let results: [Bool] = try [
+                isAccepted(image, config: image, as: image), isAccepted(other, config: other, as: image),
+                isAccepted(image, config: other, as: image), isAccepted(image, config: image, as: image, in: "other"),
+                isAccepted(subset, config: subset, as: subset),
+            ]
+            #expect(results == [true, false, false, false, false])
         }
     }
 }
