@@ -31,15 +31,15 @@ def retention_check(node):
 def check_no_access(pools, node, image):
     """A tenant knows all digests, and the sample of the secret layer."""
     secret = image.layers[0]
-    for reference in (image.reference, pools.by_digest(image).reference):
-        check_refused(node, reference)
     sample_only = bytes(len(secret.blob) - 4096) + secret.blob[-4096:]
     for registry, content in ((pools.other_registry, sample_only), (pools.registry, None)):
         pools.check_refused(node, forge(pools, registry, "thief", secret, content))
+    for reference in (image.reference, pools.by_digest(image).reference):
+        check_refused(node, reference)
 
 
 def test_private_image_with_the_pods_secret(pools):
-    """It outlasts a restart, and reaches a new holder while the registry is down."""
+    """It outlasts a restart, and reaches a new holder while the registry serves nothing of it."""
     trust(pools)
     (first,), worker = pools.add_holders(1), pools.add()
     stranger = pools.add(is_certified=False, cluster={"retain": "1GiB"})
@@ -48,10 +48,11 @@ def test_private_image_with_the_pods_secret(pools):
     pools.await_state(image.manifest, 1, node=first)
     equal((retention_check(first), retention_check(worker), stranger.images()), (None, None, {}))
     pools.night(stranger)
-    with pools.registry.down():
-        pools.fleet.restart(first)
-        (second,) = pools.add_holders(1)
-        pools.await_state(image.manifest, node=second)
+    content = pools.registry.content.pop(image.repository)
+    pools.fleet.restart(first)
+    (second,) = pools.add_holders(1)
+    pools.await_state(image.manifest, node=second)
+    pools.registry.content[image.repository] = content
     pools.night(first)
     pools.fleet.restart(second)
     tenant = pools.add()
