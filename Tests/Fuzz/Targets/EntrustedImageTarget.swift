@@ -1,4 +1,5 @@
 import ChunkCore
+import Fetching
 import ImageState
 import OCISpec
 import RegistryClient
