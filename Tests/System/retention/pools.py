@@ -77,7 +77,11 @@ class Pools(Scene):
     def standby(self, node):
         """The node's pod is gone, and its standby agent runs."""
         node.processes.pop("chunkd").stop()
-        command = ["env", "STANDBY_UID=1", *node.command("chunkd", "--config", node.config)]
+        # It looks below its own /tmp for files outside the chart's /etc/chunkd/node, such as this node's hosts directory.
+        top = node.directory.parts[1]
+        script = f'mount -t tmpfs tmpfs /tmp; ln -s /{top} /tmp/{top}; exec "$@"'
+        command = [*node.prefix, "unshare", "--mount", "sh", "-ec", script, "sh",
+                   "env", "STANDBY_UID=1", f"{node.programs}/chunkd", "--config", node.config]
         node.processes["chunkd"] = rig.Process(command, node.directory / "standby.log")
         node.await_agent()
         yield

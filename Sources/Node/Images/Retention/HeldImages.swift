@@ -77,6 +77,8 @@ final class HeldImages {
     private let indexAttempts: Int
     private var saved = RetentionLedger()
     private var hasRoom: Bool = false
+    /// The images that were kept on trust which has been withdrawn. No offer of them counts until they are removed.
+    private var distrusted: Set<Digest> = []
     /// By image, the entry of its subset.
     private var subsets: [Digest: Digest] = [:]
     private var opening: [Digest: [BlobKey]] = [:]
@@ -111,6 +113,7 @@ final class HeldImages {
     // MARK: - Offers
 
     func take(_ offer: RetentionOffer, from peer: NodeName) {
+        if distrusted.contains(offer.manifest) { return }
         guard let repository = offer.repository, entries[offer.manifest] != nil || entries.count < 3 * Self.maxImages
         else { return }
         var fresh = Entry(
@@ -191,6 +194,7 @@ final class HeldImages {
         where running[image] == nil && (entries[image] == nil || entries[image]?.obstacle == .noSpace) {
             await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
         }
+        distrusted.formIntersection(table.retained)
         tellPeers()
         beginAttempts()
     }
@@ -434,7 +438,10 @@ final class HeldImages {
             guard let repository = offer.repository, opener.peers.policy.policy(of: repository) != .none else {
                 continue
             }
-            if offer.isEntrusted == true, access.entruster == nil { continue }
+            if offer.isEntrusted == true, access.entruster == nil {
+                distrusted.insert(offer.manifest)
+                continue
+            }
             entries[offer.manifest] = Entry(
                 offer: offer, repository: repository, obstacle: nil, changedAt: nil, isVerified: true)
             if let whole: Digest = offer.subsetOf { subsets[whole] = offer.manifest }
