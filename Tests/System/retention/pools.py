@@ -73,6 +73,20 @@ class Pools(Scene):
         self.indexer.stop()
         self.indexer.start()
 
+    @contextlib.contextmanager
+    def standby(self, node):
+        """The node's pod is gone, and its standby agent runs."""
+        node.processes.pop("chunkd").stop()
+        # It looks below its own /tmp for files outside the chart's /etc/chunkd/node, such as this node's hosts directory.
+        top = node.directory.parts[1]
+        script = f'mount -t tmpfs tmpfs /tmp; ln -s /{top} /tmp/{top}; exec "$@"'
+        command = [*node.prefix, "unshare", "--mount", "sh", "-ec", script, "sh",
+                   "env", "STANDBY_UID=1", f"{node.programs}/chunkd", "--config", node.config]
+        node.processes["chunkd"] = rig.Process(command, node.directory / "standby.log")
+        node.await_agent()
+        yield
+        self.fleet.restart(node)
+
     def check_morning(self, image, **sections):
         """A new node starts the image lazily, and reads all of it without the registry's layers."""
         node = self.add(**sections)
