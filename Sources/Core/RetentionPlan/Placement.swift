@@ -27,10 +27,25 @@ struct Placement {
     private var isPlaced: [Bool] = []
     private var sites: [Assignment.Site] { assignment.sites }
 
+    /// What gives way to the first copies of current images, when the free room is on the wrong holders.
+    private enum Pressure { case none, missingCopies, existingCopies }
+
     init(_ view: HolderView) {
         let (candidates, listed) = view.candidates
+        let admission = Admission.decide(candidates, listed, capacities: view.sites.map(\.capacity))
+        self.init(view, candidates, listed, admission, .none)
+        for pressure in [Pressure.missingCopies, .existingCopies] where !view.hasOlderHolders {
+            guard zip(admission.decisions, images).contains(where: { $0.isCurrent && $0.isAdmitted && !$1.isAdmitted })
+            else { break }
+            self = Placement(view, candidates, listed, admission, pressure)
+        }
+    }
+
+    private init(
+        _ view: HolderView, _ candidates: [Candidate], _ listed: [CandidateImage], _ admission: Admission,
+        _ pressure: Pressure
+    ) {
         let sites = view.sites
-        let admission = Admission.decide(candidates, listed, capacities: sites.map(\.capacity))
         self.candidates = candidates
         verdicts = admission.verdicts
         images = admission.decisions.map {
@@ -39,11 +54,19 @@ struct Placement {
         assignment = Assignment(sites: sites, candidates: candidates, verdicts: verdicts)
         users = Array(repeating: 0, count: candidates.count)
         for image in images where image.isAdmitted { for layer in image.candidate.layers { users[layer] += 1 } }
+        if pressure != .none {
+            for rank in images.indices where images[rank].isAdmitted && !images[rank].isCurrent { evict(rank) }
+            verdicts = verdicts.map { $0 == .twoCopies ? .oneCopy : $0 }
+        }
+        let wanted: [Verdict] = verdicts
         // Release 0.4.0 would not take the segments that others give up.
-        if !view.hasOlderHolders { thinning = Thinning(images.map(\.candidate), verdicts: verdicts, &assignment) }
+        if !view.hasOlderHolders {
+            thinning = Thinning(
+                images.map(\.candidate), verdicts: verdicts, needsStep: pressure == .existingCopies, &assignment)
+        }
         placeAll()
         // Holders must agree whether or not they have seen the evictions happen.
-        if verdicts != admission.verdicts, thinning.steps.isEmpty {
+        if verdicts != wanted, thinning.steps.isEmpty {
             assignment = Assignment(sites: sites, candidates: candidates, verdicts: verdicts)
             placeAll()
         }

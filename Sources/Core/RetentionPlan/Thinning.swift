@@ -21,9 +21,10 @@ struct Thinning {
     init() {}
 
     /// Chooses enough steps for the data that is stored or about to be, and assigns the segments that they move.
-    init(_ images: [CandidateImage], verdicts: [Verdict], _ assignment: inout Assignment) {
+    /// - Parameter needsStep: chooses one even if the budgets together have enough room.
+    init(_ images: [CandidateImage], verdicts: [Verdict], needsStep: Bool, _ assignment: inout Assignment) {
         let candidates: [Candidate] = assignment.candidates
-        var excess: Double = Self.excess(verdicts, assignment)
+        var excess: Double = max(Self.excess(verdicts, assignment), needsStep ? 1 : 0)
         guard excess > 0 else { return }
         var users = [[Int]](repeating: [], count: candidates.count)
         for (index, image) in images.enumerated() { for layer in image.layers { users[layer].append(index) } }

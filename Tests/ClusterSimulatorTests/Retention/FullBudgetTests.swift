@@ -70,6 +70,22 @@ extension RetentionCluster {
         #expect(cluster.status(of: images).copies == 1 && cluster.movedBytes == moved && !cluster.hasExceededBudget)
     }
 
+    /// A holder fits only three segments, so the budgets together have room that no new segment can use.
+    @Test(arguments: 1...8 as ClosedRange<UInt64>) func noLastCopyGoesWhileASecondCopyHoldsItsRoom(seed: UInt64) {
+        var cluster = RetentionCluster(seed: seed)
+        for _ in 0..<3 { cluster.addHolder(budget: 30 * mib) }
+        cluster.run(seconds: 320)
+        let images = (1...3).map { (repository: UInt64) in
+            defer { cluster.removeWorkers() }
+            let image = cluster.pull([19, 2], of: repository, on: "worker-\(repository)")
+            cluster.run(seconds: 120)
+            return image
+        }
+        let moved = cluster.movedBytes
+        cluster.run(seconds: 200)
+        #expect(cluster.status(of: images).copies == 1 && cluster.movedBytes == moved && !cluster.hasExceededBudget)
+    }
+
     /// The first exceeds the budget. The second would fit only if it took all of it.
     @Test(arguments: [7, 5]) func aRefusalChangesNothing(layers: Int) {
         var cluster = RetentionCluster([1])

@@ -67,10 +67,10 @@ def test_refused_image_evicts_nothing(pools):
 
 
 def test_second_copies_make_room(pools):
-    """The budgets fit two copies of two images, or one copy of four."""
+    """An image has 21 MiB with its BusyBox. The budgets fit one copy of three, and the first two get some second copies."""
     pools.add_holders(3, "30MiB")
     images = []
-    for number in range(4):
+    for number in range(3):
         images.append(retained(pools, pools.add(), f"app-{number}", 17))
         pools.night()
     for image in images:
