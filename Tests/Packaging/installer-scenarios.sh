@@ -518,7 +518,9 @@ setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/contain
     done
     installs
     restarts 0 "a second installation on k3s"
-    on sh -c 'rm -r /opt/chunkd && systemctl restart k3s-agent'
+    # A service may write a hosts file meanwhile.
+    await on rm -rf /opt/chunkd
+    on systemctl restart k3s-agent
     await is_plain
     installs
     is_default || fail "the pod does not repair k3s after the loss of the programs"
