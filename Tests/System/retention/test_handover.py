@@ -98,6 +98,7 @@ def test_a_holder_knows_the_tag(pools):
     pools.night()
     equal(holder.text("images").splitlines()[1].replace(",", " ").split()[:3], [image.reference, image.manifest[7:19], "retained"])
     equal({blob["blob"] for blob in holder.control("explain", image.reference)["blobs"]}, {layer.diff_id for layer in image.layers})
+    equal(holder.text("explain", image.reference).splitlines()[0], f"This node has 100% of {image.reference}.")
 
     stranger = pools.add()
     assert "private/app" not in json.dumps([stranger.request("/v1/images"), pools.view(stranger)])

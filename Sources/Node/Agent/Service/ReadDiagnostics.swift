@@ -57,10 +57,12 @@ struct ReadDiagnostics {
             blob.file = await images.queries.file(in: Int(clamping: blob.chunk), of: target.key)
             blobs.append(blob)
         }
-        var reply = ExplainReply(
-            subject: request.subject, kind: kind, blobs: blobs,
-            pull: kind == "image" ? image.flatMap(images.dependencies.reports.layers(of:)) : nil)
-        if kind == "image" { reply.recentPull = recentPull { $0.manifestDigest == image?.digest } }
+        var reply = ExplainReply(subject: request.subject, kind: kind, blobs: blobs)
+        // A holder's share was never pulled.
+        if kind == "image", let image, await !images.table.retained.contains(image.digest) {
+            reply.pull = images.dependencies.reports.layers(of: image)
+            reply.recentPull = recentPull { $0.manifestDigest == image.digest }
+        }
         return reply
     }
 

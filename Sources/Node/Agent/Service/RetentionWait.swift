@@ -38,7 +38,11 @@ struct RetentionWait {
         case .unauthorized where !areHoldersCertified:
             error(.unauthorized, "no holder is certified for private images", ClusterDoctor.certifyHolder)
         case .unauthorized: error(.unauthorized, "the holders may not pull it", ClusterDoctor.trustHolders)
-        case .noSpace: error(.noSpace, "the holders have no room for it", "raise cluster.retain, or add holders")
+        case .noSpace:
+            error(
+                .noSpace, "the holders have no room for it",
+                "raise cluster.retain (the chart's retain.size), or add holders; chunkctl images --cluster shows their budgets"
+            )
         case .noIndex where !hasIndexer: error(.conflict, "it has no lazy index", "set indexer.address")
         default: nil
         }
