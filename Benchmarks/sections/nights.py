@@ -146,7 +146,8 @@ class Nights(FleetRollouts):
                 self.downloaded(layer) - before[layer.digest] < DOWNLOADED * len(layer.blob) for layer in build.image.layers)
             self.totals.update(morning_starts=1, from_holders=is_kept)
             if not is_kept:
-                rig.say(f"   {build.image.reference} needed the registry")
+                shares = [f"{(self.downloaded(layer) - before[layer.digest]) / len(layer.blob):.0%}" for layer in build.image.layers]
+                rig.say(f"   {build.image.reference} needed the registry for {', '.join(shares)} of its layers")
         private = [build for build in builds if build.image.repository.startswith("private/")]
         with self.phase("refusals"), ThreadPoolExecutor(NODES) as pool:
             for granted in pool.map(self.request_without_access, private):
