@@ -42,7 +42,7 @@ struct PullSummary: Codable, Equatable, Sendable {
     }
 
     private var share: String {
-        let total: Double = Double(peerBytes) + Double(originBytes)
+        let total = Double(peerBytes) + Double(originBytes)
         guard total > 0 else { return "" }
         let percent: Int = originBytes == 0 ? 100 : min(99, Int(100 * Double(peerBytes) / total))
         let size: String = "\(Self.decimal(total / 1_048_576)) MiB downloaded\(method == .lazy ? " so far" : "")"
