@@ -76,6 +76,11 @@ package struct ImageAccess {
         return Admission(image: manifest.digest)
     }
 
+    /// For an OCI image whose layers or indexes are about to be downloaded for containers.
+    package func admitDownload(of manifest: ResolvedManifest, caller: RegistryClient?) async throws {
+        try await grant.checkCaller(caller, of: manifest)
+    }
+
     /// For an OCI image that was pulled for containers.
     package func admit(pulled manifest: ResolvedManifest, caller: RegistryClient?) async throws -> Admission {
         try await grant.checkCaller(caller, of: manifest)

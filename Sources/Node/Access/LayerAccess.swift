@@ -16,7 +16,7 @@ package struct LayerAccess {
     let layers: KnownLayers
 
     /// The tar layers that a new OCI image must prove. The files of models have their own proof: `FileAccess`.
-    func unproven(in manifest: ResolvedManifest) async -> [OCIImage.Layer] {
+    package func unproven(in manifest: ResolvedManifest) async -> [OCIImage.Layer] {
         var found: [OCIImage.Layer] = []
         for (layer, chain) in Self.claims(of: manifest)
         where await !isKnown(layer.pair, orChain: chain, to: manifest.request) {

@@ -79,6 +79,7 @@ package final class ImageService: Sendable {
             replayer: replayer, layers: layers, kept: KeptImages(dependencies, table, locks, preheat))
         space = SpaceManager(dependencies, evictor, hydrator, spools, settings, shrinkMirror)
         indexes.makeRoom = { [space] in await space.makeRoom() }
+        indexes.unproven = { await access.stored.unproven(in: $0) }
         let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
         dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(

@@ -32,10 +32,13 @@ def check_no_access(pools, node, image):
     """A tenant knows all digests, and the sample of the secret layer."""
     secret = image.layers[0]
     sample_only = bytes(len(secret.blob) - 4096) + secret.blob[-4096:]
-    for registry, content in ((pools.other_registry, sample_only), (pools.registry, None)):
-        pools.check_refused(node, forge(pools, registry, "thief", secret, content))
+    forged = [forge(pools, registry, "thief", secret, content)
+              for registry, content in ((pools.other_registry, sample_only), (pools.registry, None))]
+    for thief in forged:
+        pools.check_refused(node, thief)
     for reference in (image.reference, pools.by_digest(image).reference):
         check_refused(node, reference)
+    return forged
 
 
 def test_private_image_with_the_pods_secret(pools):
@@ -130,6 +133,15 @@ def test_pods_on_a_trusted_holder(pools):
             check_no_access(pools, holder, image)
         pools.fleet.restart(holder)
         check_pod_with_secret(pools, holder, image)
+
+
+def test_refused_pull_leaves_nothing_for_a_forged_image(pools):
+    """The tenant's node has seen the manifest, with which peers would give it the index."""
+    with MemoryRegistry(OpenHandler) as mirror:
+        _, image = entrusted(pools, mirror)
+        tenant = pools.add()
+        for thief in check_no_access(pools, tenant, image):
+            pools.check_refused(tenant, thief)
 
 
 def test_rollback_of_a_trusted_holder(pools, previous):

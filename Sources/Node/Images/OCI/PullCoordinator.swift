@@ -1,3 +1,4 @@
+import Access
 import ChunkCore
 import Concurrency
 import ControlAPI
@@ -88,6 +89,11 @@ package final class PullCoordinator {
 
     /// The download runs without the image's lock, so that a slow repository does not delay a pull from another one.
     private func pullAndMount(_ manifest: ResolvedManifest, name: String, _ known: PullPlan.Facts) async throws {
+        // Layers that reach the node count as known to other images, even if this pull is refused afterwards.
+        if !manifest.missingLayers.isEmpty {
+            try await opener.access.admitDownload(
+                of: manifest, caller: opener.pulls.unconfirmedClient(of: manifest.request.reference))
+        }
         try await puller.space.keepingLayers(of: manifest) {
             let indexed: ResolvedManifest = await puller.indexes.indexed(manifest)
             var facts: PullPlan.Facts = known

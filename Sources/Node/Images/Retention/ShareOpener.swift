@@ -58,6 +58,8 @@ struct ShareOpener {
     private func lookUp(_ manifest: ResolvedManifest, _ entrusted: EntrustedImage?) async -> ResolvedManifest {
         var indexes: LazyIndexLoader = opener.kinds.puller.indexes
         indexes.onTaken = { [layers = indexes.layers] in layers.noteObtained($0, for: manifest.request.reference.name) }
+        // `indexed` has left those out, by the rules for shares.
+        indexes.unproven = { _ in [] }
         return await indexes.lookUp(manifest, keys: entrusted.map { Self.keys(of: manifest, in: $0) })
     }
 

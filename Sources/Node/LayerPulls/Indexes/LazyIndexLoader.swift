@@ -30,6 +30,8 @@ package struct LazyIndexLoader: Sendable {
     package var makeRoom: @Sendable () async -> Bool = { false }
     /// Learns of each layer that the gate has taken by its index.
     package var onTaken: @Sendable (LayerPair) -> Void
+    /// The layers that an image lists, and to which it has not proven access. Peers get nothing of them under its manifest.
+    package var unproven: @Sendable (ResolvedManifest) async -> [OCIImage.Layer] = { _ in [] }
 
     package init(
         node: ImageDependencies, sources: IndexSources, loader: ManifestLoader, layers: KnownLayers,
@@ -332,8 +334,10 @@ package struct LazyIndexLoader: Sendable {
             await copies?.keep(attestation: Array(attestation.utf8), of: layer.pair)
         }
         let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
+        let foreign = Set(await unproven(progress.manifest).map(\.diffID)).subtracting(progress.added)
         let layers: [IndexDocument.Layer] =
-            earlier.filter { progress.shared[$0.diffID] == nil } + progress.shared.values
+            earlier.filter { progress.shared[$0.diffID] == nil }
+            + progress.shared.values.filter { !foreign.contains($0.diffID) }
         await exchange.store(IndexDocument(layers: layers.sorted { $0.diffID < $1.diffID }), of: image)
     }
 
