@@ -42,6 +42,13 @@ import Testing
         #expect(later.sources == [.peer(peer, fetch: false)])
     }
 
+    @Test mutating func theReaderOfAStreamWaitsTooSinceTheRegistryWouldSendAllOfIt() throws {
+        end(.busy(retryAfter: .zero, suppliers: []), at: 100)
+        let stream = try #require(BlobLayout(layout.index, archive: [.init(chunks: 0..<64, stored: 0..<1000)]))
+        let plans = selector.plan([(0, .demand)], of: blob, layout: stream, index: index, now: .milliseconds(110))
+        #expect(plans.map(\.again) == [.milliseconds(40)])
+    }
+
     @Test mutating func theWaitForABusyPeerEnds() {
         var now = 0
         while now < 60_000 {

@@ -43,6 +43,35 @@ import Testing
         #expect(started.map(\.wait) == [.zero, .zero, .zero])
     }
 
+    /// An archive of 64 chunks with a checkpoint before every so many.
+    private func archive(groupsOf size: Int) throws -> FetchScheduler {
+        var scheduler = FetchScheduler(seed: 1)
+        let groups = stride(from: 0, to: 64, by: size).map {
+            BlobLayout.Group(chunks: $0..<$0 + size, stored: UInt64($0 * 1000)..<UInt64(($0 + size) * 1000))
+        }
+        scheduler.register(blob, try #require(BlobLayout(Blobs.index(chunks: 64) { $0 }, archive: groups)))
+        return scheduler
+    }
+
+    @Test func aHedgeIsChargedForAllThatTheRegistrySends() throws {
+        var scheduler = try archive(groupsOf: 8)
+        for chunk in stride(from: 0, to: 64, by: 8) {
+            _ = miss(&scheduler, chunk, [peer("a"), .registry], hedgeAfter: .milliseconds(250))
+        }
+        let hedges = plans(scheduler.handle(.tick, now: .seconds(1)))
+        #expect(hedges.map(\.source) == [.registry, .registry], "two groups of 4 MiB use up the budget")
+    }
+
+    @Test func aStreamBeginsOnlyAfterThePeersTimeAndOutlastsTheirDelivery() throws {
+        var scheduler = try archive(groupsOf: 64)
+        _ = miss(&scheduler, 40, [peer("a"), .registry], hedgeAfter: .milliseconds(250))
+        #expect(plans(scheduler.handle(.tick, now: .seconds(9))).isEmpty)
+        let stream = try #require(plans(scheduler.handle(.tick, now: .seconds(10))).first)
+        let out = scheduler.handle(.filled(key(40), .resident, errno: 0, from: peer("a")), now: .seconds(11))
+        #expect(stream.chunks == 0..<64 && !out.contains(.cancel(range: stream.id)))
+        #expect(miss(&scheduler, 41, [.registry], at: .seconds(12)).isEmpty, "the layer is read a second time")
+    }
+
     @Test func aPeerIsAskedForRawBytesWhateverIsStored() throws {
         var scheduler = FetchScheduler(seed: 1)
         let index = Blobs.index(chunks: 4) { $0 }

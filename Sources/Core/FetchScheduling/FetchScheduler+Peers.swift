@@ -129,12 +129,20 @@ extension FetchScheduler {
     mutating func hedge(_ key: ChunkKey, _ range: UInt64, _ now: Duration) {
         guard let state = states[key], state.rank == .demand, state.phase == .fetching(range: range),
             // If the range has ended, the gate has the bytes already.
-            ranges[range] != nil, let size = layouts[key.blob]?.index[key.chunk].size, hedgeTokens >= size,
-            let second = state.sources.dropFirst().first(where: { SourceLane($0) != .local }),
+            ranges[range] != nil, let second = state.sources.dropFirst().first(where: { SourceLane($0) != .local }),
+            let cost: Int = hedgeCost(of: key, at: second), hedgeTokens >= cost,
             hasRoom(for: .demand, SourceLane(second)), heldUntil(.demand, SourceLane(second), now) == nil
         else { return }
-        hedgeTokens -= size
+        hedgeTokens -= cost
         startSecond(key, state, second, now)
+    }
+
+    /// The raw bytes that a source reads for one chunk. Nil for a stream, which would be downloaded whole.
+    private func hedgeCost(of key: ChunkKey, at source: FetchSource) -> Int? {
+        guard let layout: BlobLayout = layout(of: key.blob, at: source) else { return nil }
+        let chunk: Swift.Range<Int> = key.chunk..<key.chunk + 1
+        if source.peer != nil { return layout.rawRange(of: chunk).count }
+        return layout.isStream ? nil : layout.rawRange(of: layout.comingAlong(with: chunk)).count
     }
 
     /// Sets the time after which a peer that comes after the registry is asked too for a reader's chunk. That is before the
@@ -178,11 +186,18 @@ extension FetchScheduler {
     mutating func endOthers(_ key: ChunkKey, _ state: State, cameFrom source: FetchSource?) {
         guard let hedge = state.hedge else { return }
         if source != hedge.source {
-            cancel(hedge.range)
+            if !isStream(hedge.range, beatenBy: source) { cancel(hedge.range) }
         } else if case .fetching(let id) = state.phase {
             states[key]?.phase = .locating
-            cancelIfUnwanted(id)
+            if !isStream(id, beatenBy: source) { cancelIfUnwanted(id) }
         }
+    }
+
+    /// Whether a range reads a stream, one of whose chunks has come from a peer. The next chunk that peers do not deliver
+    /// in time would begin that stream again, so it continues.
+    private func isStream(_ id: UInt64, beatenBy winner: FetchSource?) -> Bool {
+        guard winner?.peer != nil, let range: Range = ranges[id], range.source.peer == nil else { return false }
+        return layout(of: range.blob, at: range.source)?.isStream == true
     }
 
     // MARK: - Wrong bytes

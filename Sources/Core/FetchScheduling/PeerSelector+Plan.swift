@@ -63,7 +63,9 @@ extension PeerSelector {
             }
             let run = Item(
                 blob: blob, segment: segment, chunk: chunks[at].chunk, chunkCount: layout.index.count, bytes: bytes)
-            let plan = plan(run, planned, index, now)
+            var plan = plan(run, planned, index, now)
+            // The registry would send all of a stream, so even a reader waits for a peer that is briefly unavailable.
+            if layout.isStream { plan.again = plan.again ?? plan.supplierReturns }
             if let first = plan.sources.first?.peer { planned[first, default: 0] += bytes }
             var before = 0
             for (chunk, rank) in chunks[at..<end] {
