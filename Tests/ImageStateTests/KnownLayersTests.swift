@@ -1,4 +1,5 @@
 import ChunkCore
+import Gossip
 import ImageFormat
 import Integrity
 import LazyIndex
@@ -13,6 +14,8 @@ import Testing
 @testable import ImageState
 
 @Suite("Checkpoints of known layers") struct KnownLayersTests {
+    @Test func checkpointsFollowTheSegmentsOfPeers() { #expect(GzipCheckpoints.segmentBytes == Rendezvous.segmentBytes) }
+
     /// A full pull and an indexer choose different ones.
     @Test func peersAreOfferedTheCheckpointsThatThisNodeHas() throws {
         let directory = try TemporaryDirectory(prefix: "chunkd-known-layers")

@@ -33,7 +33,7 @@ package final class LayerDecoder: @unchecked Sendable {
     private var points: [InflatePoint] = []
     private var recent: [UInt8] = []
     /// Offsets in the archive before which a checkpoint is to be noted.
-    private var wanted: [UInt64] = []
+    private var wanted: [(offset: UInt64, beginsSegment: Bool)] = []
 
     /// Bytes of the archive between two points, and their number, when checkpoints are noted on demand. A checkpoint
     /// can be noted as long as no more than 8 MiB have come after it.
@@ -140,10 +140,10 @@ package final class LayerDecoder: @unchecked Sendable {
     }
 
     /// Notes the last checkpoint before an offset in the archive, which has come already. Offsets are ascending.
-    package func noteCheckpoint(before offset: UInt64) {
+    package func noteCheckpoint(before offset: UInt64, beginsSegment: Bool = false) {
         guard notes != nil else { return }
         if gzip != nil {
-            wanted.append(offset)
+            wanted.append((offset, beginsSegment))
         } else if zstd == nil {
             // An archive that is not compressed can be entered anywhere.
             notes?.add(.init(archive: offset, stored: offset))
@@ -158,7 +158,7 @@ package final class LayerDecoder: @unchecked Sendable {
             recent += bytes
             let found = gzip?.takePoints() ?? []
             points += found
-            if spacing != nil { wanted += found.map(\.output) }
+            if spacing != nil { wanted += found.map { ($0.output, false) } }
             try noteWanted()
             forget()
         } else if zstd == nil, let spacing, archive % spacing == 0 {
@@ -168,13 +168,13 @@ package final class LayerDecoder: @unchecked Sendable {
 
     /// Notes the checkpoints that are wanted. Each waits for the bytes that show which part of its window is needed.
     private func noteWanted(isAtEnd: Bool = false) throws {
-        while let offset = wanted.first {
+        while let (offset, beginsSegment) = wanted.first {
             if let last = points.lastIndex(where: { $0.output <= offset }) {
                 points.removeFirst(last)
                 points[0] = points[0].advanced(to: offset, following(points[0]))
                 let following = following(points[0]).prefix(InflatePoint.following)
                 guard isAtEnd || following.count == InflatePoint.following else { return }
-                try note(points[0].thinned(Array(following)))
+                try note(points[0].thinned(Array(following)), beginsSegment: beginsSegment)
                 // On demand, it may be the last point before the next offset too.
                 if spacing != nil { points.removeFirst() }
             }
@@ -195,7 +195,7 @@ package final class LayerDecoder: @unchecked Sendable {
         if recent.count > 2 * max(needed, Self.step) { recent.removeFirst(recent.count - max(needed, Self.step)) }
     }
 
-    private func note(_ point: InflatePoint) throws {
+    private func note(_ point: InflatePoint, beginsSegment: Bool) throws {
         // The compressor's array has room for the worst case, several times what a window takes, so it is copied.
         let window = try ((point.header?.bytes ?? []) + point.window).withUnsafeBytes {
             try FrameCompressor().compress($0).withUnsafeBytes { Array($0) }
@@ -203,7 +203,7 @@ package final class LayerDecoder: @unchecked Sendable {
         notes?.add(
             .init(
                 archive: point.output, stored: point.input, bits: point.bits,
-                headerBits: point.header?.bitCount ?? 0, window: window))
+                headerBits: point.header?.bitCount ?? 0, window: window, beginsSegment: beginsSegment))
     }
 
     /// The checkpoints that were found, when all of the layer has come.

@@ -133,8 +133,10 @@ final class LayerIndexer {
 
     /// Has a checkpoint noted before each chunk whose beginning has come.
     private func noteCheckpoints() {
-        while placed <= ends.count, let start = data.archive(from: placed == 0 ? 0 : ends[placed - 1]) {
-            decoder.noteCheckpoint(before: start)
+        func offset(of chunk: Int) -> UInt64 { chunk > 0 ? ends[chunk - 1] : 0 }
+        func segment(of chunk: Int) -> UInt64 { offset(of: chunk) / GzipCheckpoints.segmentBytes }
+        while placed <= ends.count, let start = data.archive(from: offset(of: placed)) {
+            decoder.noteCheckpoint(before: start, beginsSegment: segment(of: placed) != segment(of: placed - 1))
             placed += 1
         }
     }

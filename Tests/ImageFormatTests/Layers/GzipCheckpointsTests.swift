@@ -37,6 +37,21 @@ struct GzipCheckpointsTests {
         #expect(stops.map(\.chunk) == [5, 6, 7] && stops.first?.stored == 5 * Self.mebibyte / 2)
     }
 
+    @Test("each segment begins at a checkpoint, although the budget allows only one for every seventh chunk")
+    func segments() throws {
+        let (chunk, stored, window) = (Self.mebibyte / 2, UInt64(128 << 10), [UInt8](repeating: 1, count: 8 << 10))
+        var notes = GzipCheckpoints.Notes(size: 256 * stored)
+        for number in UInt64(1)..<256 {
+            notes.add(
+                .init(archive: number * chunk, stored: number * stored, window: window, beginsSegment: number % 16 == 0))
+        }
+        let chunks = (UInt64(0)..<256).map { $0 * chunk..<($0 + 1) * chunk }
+        let file = try #require(GzipCheckpoints.file(notes, chunks: chunks, files: [], size: 256 * stored))
+        let firsts = try #require(GzipCheckpoints(decoding: try table(file))).checkpoints.map(\.chunk)
+        #expect(Set(firsts).isSuperset(of: stride(from: 0, to: 256, by: 16)))
+        #expect(firsts.count <= 50)
+    }
+
     @Test("the notes of a layer do not grow with its size, and still reach all of it", arguments: [2, 20, 200])
     func sized(gibibytes: UInt64) throws {
         let size = gibibytes << 30

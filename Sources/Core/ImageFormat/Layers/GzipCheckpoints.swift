@@ -6,6 +6,9 @@ package struct GzipCheckpoints: Equatable, Sendable {
     /// Least number of bytes of an archive between two checkpoints of a layer that a node has as a whole. It reads that again
     /// only after it has lost some of it.
     package static let wideSpacing: UInt64 = 1 << 20
+    /// Peers divide a layer's file data into segments of this size. Without a checkpoint at the start of each, two nodes
+    /// would download the same bytes.
+    package static let segmentBytes: UInt64 = 8 << 20
     /// Bytes of file data between two stops.
     private static let stopSpacing: UInt64 = 512 << 10
     /// Windows may take one byte for so many of the compressed layer, and so many at its beginning.
@@ -146,10 +149,14 @@ package struct GzipCheckpoints: Equatable, Sendable {
             let headerBits: Int
             /// Compressed with zstd.
             let window: [UInt8]
+            /// Bytes by which it may exceed the budget for windows. Later points make up for that.
+            let allowance: UInt64
 
             package init(
-                archive: UInt64, stored: UInt64, bits: UInt8 = 0, headerBits: Int = 0, window: [UInt8] = []
+                archive: UInt64, stored: UInt64, bits: UInt8 = 0, headerBits: Int = 0, window: [UInt8] = [],
+                beginsSegment: Bool = false
             ) {
+                allowance = beginsSegment ? UInt64(maxStoredWindow) : 0
                 self.archive = archive
                 self.stored = stored
                 self.bits = bits
@@ -182,7 +189,8 @@ package struct GzipCheckpoints: Equatable, Sendable {
 
         package mutating func add(_ point: Point) {
             if let bytesPerWindowByte,
-                UInt64(windowBytes + point.window.count) > firstWindows + point.stored / bytesPerWindowByte
+                UInt64(windowBytes + point.window.count)
+                    > firstWindows + point.allowance + point.stored / bytesPerWindowByte
             {
                 return
             }
@@ -250,7 +258,8 @@ package struct GzipCheckpoints: Equatable, Sendable {
                 number + 1 == points.count || chunks[chunk].lowerBound < points[number + 1].archive
             else { continue }
             let bytes = windowBytes + UInt64(point.window.count)
-            guard chosen.isEmpty || bytes <= firstWindows + point.stored / bytesPerWindowByte else { continue }
+            let budget: UInt64 = firstWindows + point.allowance + point.stored / bytesPerWindowByte
+            guard chosen.isEmpty || bytes <= budget else { continue }
             windowBytes = bytes
             chosen.append((point, chunk))
         }
