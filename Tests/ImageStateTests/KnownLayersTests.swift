@@ -14,7 +14,9 @@ import Testing
 @testable import ImageState
 
 @Suite("Checkpoints of known layers") struct KnownLayersTests {
-    @Test func checkpointsFollowTheSegmentsOfPeers() { #expect(GzipCheckpoints.segmentBytes == Rendezvous.segmentBytes) }
+    @Test func checkpointsFollowTheSegmentsOfPeers() {
+        #expect(GzipCheckpoints.segmentBytes == Rendezvous.segmentBytes)
+    }
 
     /// A full pull and an indexer choose different ones.
     @Test func peersAreOfferedTheCheckpointsThatThisNodeHas() throws {

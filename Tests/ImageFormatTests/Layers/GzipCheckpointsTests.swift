@@ -43,7 +43,8 @@ struct GzipCheckpointsTests {
         var notes = GzipCheckpoints.Notes(size: 256 * stored)
         for number in UInt64(1)..<256 {
             notes.add(
-                .init(archive: number * chunk, stored: number * stored, window: window, beginsSegment: number % 16 == 0))
+                .init(archive: number * chunk, stored: number * stored, window: window, beginsSegment: number % 16 == 0)
+            )
         }
         let chunks = (UInt64(0)..<256).map { $0 * chunk..<($0 + 1) * chunk }
         let file = try #require(GzipCheckpoints.file(notes, chunks: chunks, files: [], size: 256 * stored))
