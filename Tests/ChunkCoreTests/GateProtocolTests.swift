@@ -26,6 +26,7 @@ import Testing
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
             .openNamed(manifest: digest, mount: true, names: [digest, digest]),
             .extendDeadline(from: 30_000, to: 600_000), .checkChain(manifest: digest, chains: [digest, digest]),
+            .expectSkeletons([digest, digest]),
             .openPull(manifest: digest), .keepImages, .findLayer(manifest: digest, chain: digest), .awaitDeletion,
             .endPull(manifest: digest), .removeRecord(process: 7, nil),
             .removeRecord(process: 1 << 22, .init(namespace: "k8s.io", snapshotter: "chunkd", chain: digest)),

@@ -79,7 +79,7 @@ def test_bytes_before_the_first_output(scene, host):
 
 
 def test_system_calls_for_a_file_of_a_skeleton(scene, host):
-    """Five create it. One that was in a draft is also compared with the bootstrap."""
+    """Five create it, in a draft or afterwards."""
     count = 1024
     image = scene.image(Layer.of_files({f"counted/{number}": b"x" for number in range(count)}))
     calls, log, worker = scene.disk / "calls", scene.disk / "strace.log", host.pids("chunkgate")[1]
@@ -90,5 +90,5 @@ def test_system_calls_for_a_file_of_a_skeleton(scene, host):
         host.containerd.usage(image)
     finally:
         tracer.stop()
-    found = [line for line in calls.read_text().splitlines() if re.search(r"\(\d+<[^>]*/gate/lower/[^>]*/fs/counted", line)]
-    assert 5 * count <= len(found) <= 6 * count + 32, "\n".join(found[-20:])
+    found = [line for line in calls.read_text().splitlines() if re.search(r"\(\d+<[^>]*/gate/lower/[^>]*/counted", line)]
+    assert 5 * count <= len(found) <= 5 * count + 32, "\n".join(found[-20:])

@@ -12,7 +12,7 @@ extension GateProtocol {
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
             mapLayers, awaitDeletion, endPull, resumeFile, removeRecord, awaitSkeletons, showSnapshot
-        case findReads, findLease
+        case findReads, findLease, expectSkeletons
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -178,6 +178,10 @@ extension GateProtocol {
             out = header(.checkChain, number, manifest)
             out.integer(UInt32(chains.count))
             for chain in chains { out.digest(chain) }
+        case .expectSkeletons(let layers):
+            out = header(.expectSkeletons, number)
+            out.integer(UInt32(layers.count))
+            for layer in layers { out.digest(layer) }
         }
         return out.bytes
     }
@@ -260,6 +264,7 @@ extension GateProtocol {
         case .checkChain:
             request = .checkChain(
                 manifest: try reader.sha256(), chains: try reader.digests(atMost: maxNativeLayers, "layer count"))
+        case .expectSkeletons: request = .expectSkeletons(try reader.digests(atMost: maxNativeLayers, "layer count"))
         default: throw .unknownKind(kind.rawValue, number: number)
         }
         guard reader.remaining == 0 else { throw .badValue(field: "length") }

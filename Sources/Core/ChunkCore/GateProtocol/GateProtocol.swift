@@ -349,6 +349,9 @@ package enum GateProtocol {
         case openPull(manifest: Digest)
         /// Keep the images in the descriptor's list when containerd removes them. → `reply`
         case keepImages
+        /// These layers are about to be downloaded for containers, so begin their skeletons meanwhile. → `reply`, unless
+        /// the request's number is 0
+        case expectSkeletons([Digest])
         /// Whether an image provides the layer with this chain ID. Its layers then stay for the pull. → `reply`, or ENOENT
         case findLayer(manifest: Digest, chain: Digest)
         /// Make the file system of a layer. → `reply`; ENOENT when the layer, or one below it, is missing

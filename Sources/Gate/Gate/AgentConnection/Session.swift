@@ -191,6 +191,9 @@ struct AgentServer: Sendable {
             if !isQueued { refuseForNow(number) }
         case .beginLayer, .beginFile, .resumeFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
+        case .expectSkeletons(let layers):
+            gate.snapshotLayers.skeletons.expect(layers)
+            if number.number != 0 { outbox.send(.done(), number: number) }
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }

@@ -43,6 +43,12 @@ final class InodeBudget: Sendable {
         try require(0, besides: 0)
     }
 
+    /// A draft does not know its size, so it ends long before the limit.
+    func requireRoomForDraft() throws(StoreError) {
+        let inodes: Inodes = try attempt("count free inodes", measure)
+        try require(inodes.total / 100 * Self.keptPercent, besides: reserved.withLock { $0.values.reduce(0, +) })
+    }
+
     func release(_ name: SkeletonName) { reserved.withLock { $0[name] = nil } }
 
     private func require(_ count: UInt64, besides others: UInt64) throws(StoreError) {

@@ -15,6 +15,8 @@ struct SkeletonFiles: Sendable {
         let devices: [UInt64]
         /// The image that needs it.
         let requester: Digest
+        /// The diff ID of its first layer with data.
+        let layer: Digest?
     }
 
     let records: ImageRecords
@@ -49,6 +51,13 @@ struct SkeletonFiles: Sendable {
         try remove(name.description)
     }
 
+    /// `sweep` removes such a directory.
+    func draftPath(_ number: Int) -> String { "\(directory)/\(StoreFiles.newPrefix)draft-\(number)" }
+
+    func remove(_ draft: SkeletonDraft) throws(SystemError) {
+        try remove(String(draft.path.dropFirst(directory.count + 1)))
+    }
+
     private func remove(_ name: String) throws(SystemError) {
         guard Directory.exists("\(directory)/\(name)") else { return }
         _ = try trash.take(name, from: Directory.open(directory))
@@ -79,14 +88,21 @@ struct SkeletonFiles: Sendable {
         try DiskFloor.check(try Directory.open(records.directory.root), directory, for: 0)
     }
 
-    /// Replaces a skeleton. Returns the number of entries that it lacks, and the reason for the first.
-    /// - Parameter mayContinue: called before each batch of entries.
-    func build(
-        _ name: SkeletonName, from source: Source, mayContinue: @escaping @Sendable () throws -> Void
-    ) throws -> (omitted: UInt64, reason: SystemError?) {
+    func tree(of source: Source) throws -> BootstrapTree {
         let bytes: [UInt8] = try records.bootstrap(of: source.image).contents(limit: Limits.maxBootstrapSize)
         try requireDigest(SHA256.hash(bytes), source.bootstrap, of: "the bootstrap")
-        let tree = try BootstrapTree(bytes, devices: source.devices)
+        return try BootstrapTree(bytes, devices: source.devices)
+    }
+
+    /// Replaces a skeleton.
+    /// - Parameters:
+    ///   - draft: a directory that is completed instead of a new one.
+    ///   - mayContinue: called before each batch of entries.
+    func build(
+        _ name: SkeletonName, from source: Source, draft: (path: String, content: SkeletonDraft.Content)? = nil,
+        mayContinue: @escaping @Sendable () throws -> Void
+    ) throws -> SkeletonWriter.Outcome {
+        let tree: BootstrapTree = try tree(of: source)
         var found: UInt64? = tree.root
         if case .layer = name { found = try tree.child(Array(LayerTree.directoryName.utf8), of: tree.root) }
         guard let root: UInt64 = found else { throw SystemError(ENOENT, "find the files of the layer") }
@@ -97,10 +113,10 @@ struct SkeletonFiles: Sendable {
             try Thread.aside { [boot] in
                 Result {
                     try Thread.clearUmask()
-                    try Directory.create(temporary + "/fs", mode: 0o755)
-                    try Directory.give(temporary + "/fs", uid: geteuid(), gid: getegid())
-                    let top: File = try Directory.open(temporary + "/fs")
-                    let writer = SkeletonWriter(tree, links: try Directory.open(temporary)) {
+                    if let draft { try Directory.rename(draft.path, to: temporary + "/fs") }
+                    let top: File = try SkeletonWriter.makeRoot(temporary + "/fs")
+                    let links: File = try Directory.open(temporary)
+                    let writer = SkeletonWriter(tree, links: links, draft: draft?.content ?? .init()) {
                         try mayContinue()
                         try DiskFloor.check(top, target, for: 0)
                     }
@@ -111,7 +127,7 @@ struct SkeletonFiles: Sendable {
                     .write(to: top)
                     try Directory.rename(temporary + "/fs", to: target)
                     try Directory.rename(temporary, to: escaped)
-                    return (omitted: outcome.omitted, reason: outcome.firstRefusal)
+                    return outcome
                 }
             }.get()
         }

@@ -14,16 +14,23 @@ final class SkeletonWriter: Sendable {
         /// The bytes that the directories take.
         var bytes: UInt64 = 0
         var omitted: UInt64 = 0
+        /// The files that the draft had created.
+        var drafted: UInt64 = 0
         var firstRefusal: SystemError?
     }
 
-    /// A directory that exists, and has no entries yet.
+    /// A directory that exists, and has no entries yet but those of a draft.
     private struct Empty {
         let parent: File
         let name: EntryName
         let node: BootstrapTree.Node
         let defaultList: FileTree.Xattr?
+        /// What a draft has created in it.
+        let drafted: [[UInt8]: SkeletonDraft.Item]
     }
+
+    /// The draft has something that cannot become part of the skeleton.
+    struct UnusableDraft: Error {}
 
     private struct State {
         /// The newest is taken first, so that few parents are open.
@@ -52,26 +59,40 @@ final class SkeletonWriter: Sendable {
     private let tree: BootstrapTree
     /// Has another name for each inode with several, by its number, until the end.
     private let links: File
+    private let draft: SkeletonDraft.Content
     private let mayContinue: @Sendable () throws -> Void
     private let linked: Mutex<Set<UInt64>> = Mutex([])
     private let count = Atomic(0)
     private let state = Monitor(State())
-    private let user: uid_t = geteuid()
-    private let group: gid_t = getegid()
+    private static let user: uid_t = geteuid()
+    private static let group: gid_t = getegid()
 
-    /// - Parameter links: an empty directory on the same file system.
-    init(_ tree: BootstrapTree, links: File, mayContinue: @escaping @Sendable () throws -> Void) {
+    /// - Parameters:
+    ///   - links: an empty directory on the same file system.
+    ///   - draft: what the target has already.
+    init(
+        _ tree: BootstrapTree, links: File, draft: SkeletonDraft.Content = .init(),
+        mayContinue: @escaping @Sendable () throws -> Void
+    ) {
         self.tree = tree
         self.links = links
+        self.draft = draft
         self.mayContinue = mayContinue
     }
 
-    /// Writes what is in a directory of the tree. The calling thread's umask must be 0.
+    /// Creates a directory whose entries inherit neither a group nor an access list.
+    static func makeRoot(_ path: String) throws(SystemError) -> File {
+        try Directory.create(path, mode: 0o755)
+        try Directory.give(path, uid: user, gid: group)
+        let root: File = try Directory.open(path)
+        try retrying("fchmod") { fchmod(root.descriptor, 0o755) }
+        try? root.setAttribute(defaultListName, [], of: itself)
+        return root
+    }
+
+    /// Writes what is in a directory of the tree into one from `makeRoot`. The calling thread's umask must be 0.
     func write(_ root: UInt64, into target: File) throws -> Outcome {
-        // New entries must inherit neither a group nor an access list.
-        try retrying("fchmod") { fchmod(target.descriptor, 0o755) }
-        try? target.setAttribute(Self.defaultListName, [], of: Self.itself)
-        try fill(target, from: root)
+        try fill(target, from: root, drafted: draft.directories[0])
         var helpers: [Thread] = []
         while fillNext() {
             guard helpers.isEmpty, state.withLock({ $0.waiting.count >= Self.crowd }) else { continue }
@@ -99,21 +120,37 @@ final class SkeletonWriter: Sendable {
         defer { state.update { $0.filling -= 1 } }
         do {
             let directory: File = try next.parent.openEntry(next.name, flags: O_RDONLY | O_DIRECTORY)
-            try fill(directory, from: next.node.number)
+            try fill(directory, from: next.node.number, drafted: next.drafted)
             try finish(directory, next)
         } catch { state.withLock { $0.failure = $0.failure ?? error } }
         return true
     }
 
-    private func fill(_ directory: File, from number: UInt64) throws {
+    private func fill(_ directory: File, from number: UInt64, drafted: [[UInt8]: SkeletonDraft.Item]) throws {
+        var (found, kept): (Int, UInt64) = (0, 0)
         for entry in try tree.entries(of: number) {
             if count.add(1, ordering: .relaxed).oldValue % Self.batch == 0 { try mayContinue() }
             let name: EntryName = entry.name.map { CChar(bitPattern: $0) } + [0]
             let node: BootstrapTree.Node = try tree.node(entry.node)
+            var below: [[UInt8]: SkeletonDraft.Item]?
+            if let item: SkeletonDraft.Item = drafted[entry.name] {
+                found += 1
+                switch item {
+                case .file(let stub):
+                    if stub == SkeletonDraft.Stub(node), try tree.attributes(of: node.number).isEmpty {
+                        kept += 1
+                        continue
+                    }
+                    try retrying("unlinkat") { unlinkat(directory.descriptor, name, 0) }
+                case .directory(let position):
+                    guard node.type == .directory else { throw UnusableDraft() }
+                    below = draft.directories[position]
+                }
+            }
             do {
                 if node.type == .characterDevice, node.device?.encoded == 0 { continue }
                 if node.type == .directory || node.links < 2 {
-                    try add(node, as: name, in: directory)
+                    try add(node, as: name, in: directory, drafted: below)
                 } else {
                     try link(node, as: name, in: directory)
                 }
@@ -126,6 +163,8 @@ final class SkeletonWriter: Sendable {
                 }
             }
         }
+        guard found == drafted.count else { throw UnusableDraft() }
+        if kept > 0 { state.withLock { $0.outcome.drafted += kept } }
     }
 
     /// ext4 reports attributes that do not fit into one block as ENOSPC.
@@ -146,14 +185,17 @@ final class SkeletonWriter: Sendable {
         }
     }
 
-    private func add(_ node: BootstrapTree.Node, as name: EntryName, in parent: File) throws {
+    /// - Parameter drafted: the entries of a directory that exists already.
+    private func add(
+        _ node: BootstrapTree.Node, as name: EntryName, in parent: File, drafted: [[UInt8]: SkeletonDraft.Item]? = nil
+    ) throws {
         let directory: Int32 = parent.descriptor
         // chown(2) would leave such a file to root.
         guard node.uid != .max, node.gid != .max else { throw SystemError(EINVAL, "chown", "an ID of -1") }
         let xattrs = try tree.attributes(of: node.number).filter { !$0.name.starts(with: Self.overlayPrefix) }
-        let file: File? = try create(node, as: name, in: parent)
+        let file: File? = drafted == nil ? try create(node, as: name, in: parent) : nil
         // In this order, since a change of the owner removes capabilities and the set-user-ID bit.
-        if node.uid != user || node.gid != group {
+        if node.uid != Self.user || node.gid != Self.group {
             try retrying("fchownat") { fchownat(directory, name, node.uid, node.gid, AT_SYMLINK_NOFOLLOW) }
         }
         for xattr in xattrs { try parent.setAttribute(xattr.name, xattr.value, of: name) }
@@ -161,7 +203,8 @@ final class SkeletonWriter: Sendable {
             // The entries would inherit it. It was set only to see that it can be.
             let list: FileTree.Xattr? = xattrs.first { $0.name == Self.defaultListName }
             if list != nil { try parent.setAttribute(Self.defaultListName, [], of: name) }
-            return state.update { $0.waiting.append(Empty(parent: parent, name: name, node: node, defaultList: list)) }
+            let empty = Empty(parent: parent, name: name, node: node, defaultList: list, drafted: drafted ?? [:])
+            return state.update { $0.waiting.append(empty) }
         }
         if node.type != .symlink, node.permissions > 0o777 || !xattrs.isEmpty {
             try retrying("fchmodat") { fchmodat(directory, name, mode_t(node.permissions), 0) }
@@ -181,13 +224,7 @@ final class SkeletonWriter: Sendable {
             try retrying("mknodat") { mknodat(parent.descriptor, name, type | mode, dev_t(node.device?.encoded ?? 0)) }
         }
         switch node.type {
-        case .regular:
-            let file: File = try parent.openEntry(name, flags: O_WRONLY | O_CREAT | O_EXCL, mode: mode)
-            guard node.size > 0 else { return file }
-            // Before the size, so that the file is never one of zeros.
-            try file.setAttribute(named: Self.metacopy, [])
-            try file.truncate(to: node.size)
-            return file
+        case .regular: return try Self.createFile(name, in: parent, mode: mode, size: node.size)
         case .directory: try retrying("mkdirat") { mkdirat(parent.descriptor, name, mode) }
         case .symlink:
             let target: [UInt8] = try tree.target(ofLink: node.number)
@@ -199,6 +236,29 @@ final class SkeletonWriter: Sendable {
         case .socket: try special(S_IFSOCK)
         }
         return nil
+    }
+
+    private static func createFile(
+        _ name: EntryName, in parent: File, mode: mode_t, size: UInt64
+    ) throws(SystemError) -> File {
+        let file: File = try parent.openEntry(name, flags: O_WRONLY | O_CREAT | O_EXCL, mode: mode)
+        guard size > 0 else { return file }
+        // Before the size, so that the file is never one of zeros.
+        try file.setAttribute(named: metacopy, [])
+        try file.truncate(to: size)
+        return file
+    }
+
+    /// Creates a file of a draft.
+    static func create(_ stub: SkeletonDraft.Stub, as name: EntryName, in parent: File) throws(SystemError) {
+        let wanted: FileTree.Attributes = stub.attributes
+        let file: File = try createFile(name, in: parent, mode: mode_t(wanted.permissions), size: stub.size)
+        if wanted.uid != user || wanted.gid != group {
+            try retrying("fchown") { fchown(file.descriptor, wanted.uid, wanted.gid) }
+        }
+        let time = timespec(tv_sec: Int(truncatingIfNeeded: wanted.seconds), tv_nsec: Int(wanted.nanoseconds))
+        try retrying("futimens") { futimens(file.descriptor, [time, time]) }
+        withExtendedLifetime(file) {}
     }
 
     /// Sets what the entries of a directory would have inherited or changed.

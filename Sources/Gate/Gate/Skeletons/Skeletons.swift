@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import Synchronization
 
@@ -46,6 +47,7 @@ final class Skeletons: Sendable {
     /// After a build that began and failed. A container in a crash loop asks twice at each start.
     private static let backoff = Backoff(first: .seconds(60), limit: .seconds(3600))
 
+    let drafts: SkeletonDrafts
     private let store: Store
     private let files: SkeletonFiles
     private let cleanups: Cleanups
@@ -64,6 +66,7 @@ final class Skeletons: Sendable {
         self.log = log
         files = SkeletonFiles(records: store.records, trash: trash)
         inodes = InodeBudget(at: store.directory.root)
+        drafts = SkeletonDrafts(files: files, inodes: inodes)
     }
 
     /// Takes over what an earlier process has left. It must precede the first mount.
@@ -97,11 +100,17 @@ final class Skeletons: Sendable {
     func note(_ image: StoredImage, as name: SkeletonName) {
         let source = SkeletonFiles.Source(
             image: image.digest, bootstrap: image.digests.bootstrap, bootstrapSize: image.bootstrapSize,
-            devices: image.blobs.map(\.boundaries.rawSize), requester: store.name(of: image.digest))
+            devices: image.blobs.map(\.boundaries.rawSize), requester: store.name(of: image.digest),
+            layer: image.layers.first?.key.blob)
         state.withLock { state in
             state.sources[name] = source
             state.released[name] = nil
         }
+    }
+
+    /// Has the skeletons of these layers begun during their download.
+    func expect(_ layers: [Digest]) {
+        if state.withLock({ $0.isSupported != false }) { drafts.expect(layers) }
     }
 
     /// Begins to build a skeleton, unless it exists.
@@ -135,6 +144,12 @@ final class Skeletons: Sendable {
     func bytes(of name: SkeletonName) -> UInt64 { record(of: name)?.bytes ?? 0 }
 
     func inodeCount(of image: Digest) -> UInt64 { files.inodeCount(of: image) }
+
+    /// The files of a mounted layer or image.
+    func tree(of name: SkeletonName) throws -> BootstrapTree {
+        guard let source = state.withLock({ $0.sources[name] }) else { throw SystemError(ENOENT, "find", "\(name)") }
+        return try files.tree(of: source)
+    }
 
     /// Nil unless the skeleton may be used.
     private func record(of name: SkeletonName) -> SkeletonRecord? {
@@ -201,23 +216,35 @@ final class Skeletons: Sendable {
         }
         defer { state.withLock { _ = $0.begun.remove(name) } }
         guard let source else { return }
+        let draft: SkeletonDraft? = source.layer.flatMap(drafts.take)
+        defer { if let draft { drafts.remove(draft) } }
+        let drafted: (path: String, content: SkeletonDraft.Content)? = draft.flatMap { draft in
+            draft.stop().map { (draft.path, $0) }
+        }
         do {
             // A build removes what is there, which containers may be using if it is only unreadable.
             guard try readRecord(of: name) == nil else { return }
             try files.requireSpace()
-            try inodes.reserve(files.inodeCount(of: source.image), for: name)
+            let count: UInt64 = files.inodeCount(of: source.image)
+            try inodes.reserve(count - min(count, drafted?.content.count ?? 0), for: name)
         } catch { return noteFailure(of: name, error, hasBegun: false) }
         defer { inodes.release(name) }
-        do { try write(name, from: source) } catch { noteFailure(of: name, error, hasBegun: true) }
+        do {
+            do { try write(name, from: source, draft: drafted) } catch  where drafted != nil && isWanted(name) {
+                try write(name, from: source, draft: nil)
+            }
+        } catch { noteFailure(of: name, error, hasBegun: true) }
     }
 
     private func isWanted(_ name: SkeletonName) -> Bool {
         state.withLock { $0.sources[name] != nil && $0.isSupported != false }
     }
 
-    private func write(_ name: SkeletonName, from source: SkeletonFiles.Source) throws {
+    private func write(
+        _ name: SkeletonName, from source: SkeletonFiles.Source, draft: (path: String, content: SkeletonDraft.Content)?
+    ) throws {
         let began: Monotonic = .now
-        let gaps = try files.build(name, from: source) { [self] in
+        let outcome: SkeletonWriter.Outcome = try files.build(name, from: source, draft: draft) { [self] in
             guard isWanted(name) else { throw SystemError(ECANCELED, "build") }
             try inodes.spend(UInt64(SkeletonWriter.batch), for: name)
         }
@@ -227,10 +254,11 @@ final class Skeletons: Sendable {
         }
         var fields: KeyValuePairs<String, String> = [
             "name": "\(name)", "milliseconds": "\(Monotonic.now.milliseconds(since: began))",
+            "drafted": "\(outcome.drafted)",
         ]
-        if let reason: SystemError = gaps.reason {
-            counters.add(.skeletonOmissions, gaps.omitted)
-            fields = ["name": "\(name)", "omitted": "\(gaps.omitted)", "reason": "\(reason)"]
+        if let reason: SystemError = outcome.firstRefusal {
+            counters.add(.skeletonOmissions, outcome.omitted)
+            fields = ["name": "\(name)", "omitted": "\(outcome.omitted)", "reason": "\(reason)"]
         }
         log.log(.info, "skeleton built", fields)
     }
@@ -296,6 +324,7 @@ final class Skeletons: Sendable {
 
     /// Does what no request triggers. Like `note` and `release`, it needs `ImageAdmin.turn`.
     func maintain() {
+        drafts.removeUnused { Directory.exists(store.directory.layer($0).path) }
         for (name, image) in state.withLock({ $0.released }) { removeIfUnused(name, of: image) }
         guard let oldest: Monotonic = state.withLock({ $0.unsynced.values.min() }) else { return }
         let age: Int = Monotonic.now.milliseconds(since: oldest)

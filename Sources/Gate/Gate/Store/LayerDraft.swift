@@ -23,6 +23,8 @@ final class LayerDraft: Draft, @unchecked Sendable {
 
     /// The digest that the archive must have.
     let layer: Digest
+    /// Gets the entries as they arrive.
+    var skeleton: SkeletonDraft?
     private let path: String
     private let data: File
     private let headers: File
@@ -76,7 +78,8 @@ final class LayerDraft: Draft, @unchecked Sendable {
         try attempting {
             try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try writer.add($0) })
             // The entries are read again from the headers when an image is opened.
-            _ = splitter.takeEntries()
+            let entries: [LayerEntry] = splitter.takeEntries()
+            skeleton?.add(entries)
             try writer.wait()
         }
     }

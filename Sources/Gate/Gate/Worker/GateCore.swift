@@ -68,11 +68,12 @@ final class GateCore: Sendable {
         fills = FillPool(blobs: blobs, counters: counters, syncer: syncer, hashing: options.hashing, log: log)
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
-        layers = LayerAdmin(
-            images: images, syncer: syncer, hashing: options.hashing, counters: counters, outbox: outbox, log: log)
         ports = KeptPorts(supervisor: supervisor)
         let skeletons = Skeletons(
             store: store, trash: snapshots.trash, cleanups: images.cleanups, counters: counters, log: log)
+        layers = LayerAdmin(
+            images: images, skeletons: skeletons.drafts, syncer: syncer, hashing: options.hashing, counters: counters,
+            outbox: outbox, log: log)
         snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
         containerImages = PullCoordinator(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)

@@ -132,6 +132,8 @@ package final class PullCoordinator {
         guard let first: Int = manifest.request.inheritedLayers, !manifest.missingLayers.isEmpty else {
             return try await puller.download(manifest) { _, _ in }
         }
+        let expected: [Digest] = manifest.missingDiffIDs.prefix(GateProtocol.maxNativeLayers).map(\.diffID)
+        dependencies.gate.current?.send(.expectSkeletons(expected))
         let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.diffID)))
         let provider: Task<Void, any Error> = Task {
             var end: Int = first
