@@ -34,6 +34,7 @@ final class ScriptedHost: SnapshotHost {
         /// For each request for skeletons, whether it may wait.
         var skeletonWaits: [Bool] = []
         var hasViews = true
+        var isPlain = false
         var deletionsAwaited = 0
         var listings = 0
         /// Manifests of incomplete images while chunkd is absent.
@@ -141,8 +142,12 @@ final class ScriptedHost: SnapshotHost {
     ) async throws(SnapshotError) -> [String] {
         stack.lowers.map { "/m/\(id)/\($0)" } + (stack.image == nil ? [] : ["/m/\(id)/i"])
     }
-    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String? {
-        try attempt { $0.hasViews ? "/v/\(id)" : nil }
+    func show(
+        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
+    ) async throws(SnapshotError) -> ShownSnapshot? {
+        try attempt {
+            $0.hasViews ? ShownSnapshot(path: "/v/\(id)", plainBase: $0.isPlain && !isWritable ? "/v/e" : nil) : nil
+        }
     }
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
         try attempt { state in

@@ -60,6 +60,16 @@ struct SkeletonMountTests {
             ])
     }
 
+    @Test("the lower directories of BuildKit's view end with those of its parent's, also above a single layer")
+    func plainViews() async throws {
+        rig.host.state.withLock { $0.isPlain = true }
+        let base = try #require(try await rig.service.stat(top).parent)
+        let lower = try await rig.service.view("moby/9/\(base)-view", parent: base, labels: [:])
+        let upper = try await rig.service.view("moby/10/\(top)-view", parent: top, labels: [:])
+        #expect(lower.map(\.options) == [["index=off", "lowerdir=/l/1:/v/e,xino=off"]])
+        #expect(upper.map(\.options) == [["index=off", "lowerdir=/l/2:/l/1:/v/e,xino=off"]])
+    }
+
     @Test("127 layers fit with their skeletons until the snapshots' numbers have seven digits")
     func onePage() async throws {
         func fits(from first: Int) -> Bool {

@@ -86,6 +86,7 @@ int clinux_set_attribute(int dirfd, const char *entry, const char *name, const v
 int clinux_set_file_attribute(int fd, const char *name, const void *value, size_t size) {
     return fsetxattr(fd, name, value, size, 0);
 }
+int clinux_remove_file_attribute(int fd, const char *name) { return fremovexattr(fd, name); }
 int clinux_sync_file_system(int fd) { return syncfs(fd); }
 int clinux_is_open_elsewhere(int fd) {
     if (fcntl(fd, F_SETLEASE, F_WRLCK) < 0) return errno == EAGAIN ? 1 : -1;

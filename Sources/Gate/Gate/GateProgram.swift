@@ -3,7 +3,7 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// chunkgate's two programs in one binary: the supervisor (parent) and the worker (child).
+/// chunkgate's programs in one binary: the supervisor, its child the worker, and the worker's `PlainLayerProgram`.
 package enum GateProgram {
     private enum ExitStatus {
         static let failed: Int32 = 1
@@ -24,6 +24,13 @@ package enum GateProgram {
         var environment = Environment.all
         if let version = environment[SupervisorProtocol.variable] {
             return work(arguments, environment, supervisorVersion: Int(version) ?? 1)
+        }
+        if environment[PlainLayerProgram.variable] != nil {
+            do throws(SystemError) { try PlainLayerProgram.run(arguments) } catch {
+                complain("\(error)")
+                return ExitStatus.failed
+            }
+            return 0
         }
         var options: GateOptions
         switch GateOptions.parse(arguments, environment: environment) {

@@ -47,8 +47,10 @@ package protocol SnapshotHost: PullHost {
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
     ) async throws(SnapshotError) -> [String]
-    /// A path at which the node mounts a snapshot's overlay by itself, on demand; nil if it cannot.
-    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String?
+    /// Has the node mount a snapshot's overlay by itself, on demand; nil if it cannot.
+    func show(
+        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
+    ) async throws(SnapshotError) -> ShownSnapshot?
 
     // MARK: Native images
 
@@ -90,4 +92,12 @@ package enum UserLookup: Sendable {
     case mounted
     /// In a mounted overlay, containerd rejects most absolute links.
     case unmounted
+}
+
+/// The ways in which BuildKit can mount a snapshot: docs/internals/formats/snapshots.md, "Builds".
+package struct ShownSnapshot: Sendable {
+    /// Where the node mounts it.
+    let path: String
+    /// An empty directory, if the lower directories also work in an overlay without skeletons and `metacopy`.
+    var plainBase: String?
 }

@@ -62,4 +62,11 @@ extension SnapshotMount {
     init(showing path: String, isWritable: Bool) {
         self.init(type: "none", source: path, options: [isWritable ? "rw" : "ro", "rbind"])
     }
+
+    /// A read-only overlay in which BuildKit finds a step's changes, as the one directory that its parent lacks. It does
+    /// that only if it knows all options, so `xino=off` follows the path of an empty directory.
+    init(plain lowers: [String], above empty: String) {
+        let directories: String = (lowers + [empty]).joined(separator: ":")
+        self.init(type: "overlay", source: "overlay", options: ["index=off", "lowerdir=\(directories),xino=off"])
+    }
 }

@@ -139,12 +139,14 @@ struct SnapshotNode: SnapshotHost {
         return names.map { "\(directory(of: id))/l/\($0)" }
     }
 
-    func show(_ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool) async throws(SnapshotError) -> String? {
-        guard case .reply(_, let isShown, _) = try await ask(.showSnapshot(id: id, stack, isWritable: isWritable))
-        else {
-            throw Self.unexpected
-        }
-        return isShown == 1 ? "\(stateDirectory)/gate/views/images/\(id)/fs" : nil
+    func show(
+        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
+    ) async throws(SnapshotError) -> ShownSnapshot? {
+        let answer: GateProtocol.Event = try await ask(.showSnapshot(id: id, stack, isWritable: isWritable))
+        guard case .reply(_, let isShown, let message) = answer else { throw Self.unexpected }
+        let views: String = "\(stateDirectory)/gate/views"
+        guard isShown == 1 else { return nil }
+        return ShownSnapshot(path: "\(views)/images/\(id)/fs", plainBase: message == "plain" ? "\(views)/empty" : nil)
     }
 
     // MARK: - Native images

@@ -27,10 +27,11 @@ extension SnapshotService {
             if stack.records.isEmpty { model = .image(native.manifest) }
         }
         let below = GateProtocol.Stack(lowers: stack.records.map(\.id), image: native?.manifest)
-        // A view of one directory is a bind mount, whose inode numbers are those of a single file system.
-        let isOverlay: Bool = record.kind == .active || namespace != nil || lowers.count > 1
-        let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
         let client = SnapshotClient(of: record)
+        // A view of one directory is a bind mount, whose inode numbers are those of a single file system. BuildKit
+        // compares a view's lower directories with those of its child.
+        let isOverlay: Bool = record.kind == .active || namespace != nil || lowers.count > 1 || client == .buildKit
+        let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
         var skeletons: GateProtocol.SkeletonState? = isAboveMounts ? .unsupported : nil
         var users: UserLookup = .eitherWay
         if isAboveMounts, client != .unpacker {
@@ -52,8 +53,11 @@ extension SnapshotService {
             if made.isShifted { namespace = nil }
         }
         if isSupported, client == .buildKit, namespace == nil {
-            if let path: String = try await host.show(record.id, above: below, isWritable: record.kind == .active) {
-                return [SnapshotMount(showing: path, isWritable: record.kind == .active)]
+            if let shown = try await host.show(record.id, above: below, isWritable: record.kind == .active) {
+                if let base: String = shown.plainBase, SnapshotMount.fits(lowers + [base], below: base) {
+                    return [SnapshotMount(plain: lowers, above: base)]
+                }
+                return [SnapshotMount(showing: shown.path, isWritable: record.kind == .active)]
             }
             skeletons = .unsupported
         }

@@ -3,8 +3,11 @@
 import contextlib
 import io
 import os
+import re
 import shutil
 import tarfile
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -17,7 +20,9 @@ from .scene import user_namespaces
 
 # More than the 256 bytes that overlayfs records by default for a renamed file.
 DEEP = "/".join(["n" * 100] * 4)
-NAMES = ["d/mode", "d/owner", "d/moved", "d/linked", "d/written", "d/gone", "d/kept", "tree/sub/file", f"{DEEP}/moved", f"{DEEP}/linked"]
+NAMES = ["d/mode", "d/owner", "d/moved", "d/linked", "d/written", "d/gone", "d/kept", "tree/sub/file", "tree/sub/gone",
+         f"{DEEP}/moved", f"{DEEP}/linked"]
+BUILDKIT_OPTIONS = {"index", "lowerdir", "redirect_dir"}
 
 
 def pull(scene, host, *more):
@@ -44,6 +49,7 @@ def change(root):
         file.write(b"new")
     os.utime(root / "d/written", (7, 7))
     os.unlink(root / "d/gone")
+    os.unlink(root / "tree/sub/gone")
     # On overlayfs this copies the directory: `directory-rename` in docs/use/limits.md.
     shutil.move(root / "tree", root / "d/tree")
 
@@ -51,6 +57,11 @@ def change(root):
 def without_new_numbers(found):
     """overlayfs lists a copied-up file with the number of its copy once that is in a lower directory."""
     return {path: entry | {"inode is as listed": None} for path, entry in found.items()}
+
+
+def without_devices(found):
+    """For a read-only mount of BuildKit: `build-devices` in docs/use/limits.md."""
+    return {path: entry | {"is on the root's device": None} for path, entry in found.items()}
 
 
 @contextlib.contextmanager
@@ -93,6 +104,10 @@ def test_commits(scene, host):
         for method, child in (("Prepare", key_of(client, scene)), ("View", name + ("-view" if client == "BuildKit" else "-1"))):
             with containerd.snapshot(name, child, method) as found, mounted_by(client, containerd, found, False) as root:
                 seen.append(without_new_numbers(listing(root)))
+        if client == "BuildKit":
+            # These are the options with which it finds a step's changes in the first lower directory.
+            assert found.type == "overlay" and {option.partition("=")[0] for option in found.options} <= BUILDKIT_OPTIONS
+            seen[-1] = without_devices(seen[-1])
         containerd.snapshots("Remove", "KeyRequest", key=name)
         return seen, layer
 
@@ -104,6 +119,47 @@ def test_commits(scene, host):
         for pair in zip(ours, theirs, strict=True):
             require_same(*pair)
         assert our_layer == their_layer, f"{client}: {[entry[:6] for entry in set(our_layer) ^ set(their_layer)]}"
+
+
+def item(name, content=b"", **fields):
+    entry = tarfile.TarInfo(name)
+    for field, value in fields.items():
+        setattr(entry, field, value)
+    return entry, content
+
+
+@pytest.mark.healthy
+@pytest.mark.parametrize("is_usable", [True, False], ids=["completed", "discarded"])
+def test_drafts(scene, host, is_usable):
+    """The skeleton is begun before the layer below has arrived. Later entries change what earlier ones have created."""
+    count = 600
+    entries = [
+        item("shared", type=tarfile.DIRTYPE, mode=0o2775, gid=9), item("shared/inherits", b"a"), item("owned", b"b", uid=5, gid=6),
+        item("twice", b"first"), item("twice", b"second", mode=0o600), item("linked", b"c"),
+        item("other-name", type=tarfile.LNKTYPE, linkname="linked"), item("through", type=tarfile.SYMTYPE, linkname="shared"),
+        item("through/link", b"d"), item("file", b"e"), item("file", type=tarfile.DIRTYPE), item(".wh.base"), item("setuid", mode=0o4755),
+        *([] if is_usable else [item("replaced/file", b"f"), item("replaced", b"g")]),
+        *(item(f"many/{number}", b"x" * number) for number in range(count))]
+    image, released = scene.image(scene.base(), Layer.of_entries(entries)), threading.Event()
+
+    def hold(path):
+        # The sample for the layer's key comes first.
+        if image.layers[0].digest in path and scene.registry.sampled[image.layers[0].digest]:
+            released.wait(cri.TIMEOUT)
+
+    before = len(host.log("chunkgate"))
+    with ThreadPoolExecutor() as pool, scene.registry.observing(hold):
+        pulled = pool.submit(host.containerd.pull, image)
+        try:
+            rig.until(cri.TIMEOUT, "the draft is complete", lambda: list(host.state.glob(f"gate/lower/.new-draft-*/many/{count - 1}")))
+        finally:
+            released.set()
+        pulled.result()
+    scene.baseline.pull(image)
+    with host.containerd.files(image.chains[-1]) as ours, scene.baseline.files(image.chains[-1]) as theirs:
+        require_same(listing(ours), listing(theirs))
+    drafted = max(map(int, re.findall(r"drafted\W+(\d+)", host.log("chunkgate")[before:])))
+    assert drafted >= count if is_usable else drafted == 0
 
 
 @pytest.mark.healthy

@@ -182,8 +182,9 @@ int clinux_signalfd(const sigset_t *set);
 int clinux_start(const char *path, int program, char *const arguments[], char *const environment[], int end,
                  const int blocked[], int blocked_count);
 int clinux_set_thread_name(const char *name);
-// fsetxattr(2) and syncfs(2), which Swift's Glibc module lacks.
+// fsetxattr(2), fremovexattr(2) and syncfs(2), which Swift's Glibc module lacks.
 int clinux_set_file_attribute(int fd, const char *name, const void *value, size_t size);
+int clinux_remove_file_attribute(int fd, const char *name);
 int clinux_sync_file_system(int fd);
 // Gives the calling thread a working directory and a umask of its own.
 int clinux_unshare_directories(void);

@@ -27,6 +27,8 @@ final class ImageViews: Sendable {
     }
 
     private static let idleMilliseconds: Int = 60_000
+    /// containerd holds a lock while it waits for the response to `View`.
+    private static let plainMilliseconds: Int = 5000
 
     private let store: Store
     private let links: LayerLinks
@@ -39,8 +41,10 @@ final class ImageViews: Sendable {
     private let changing = KeyLocks<UInt64>()
     /// Lookups and unmounts by name, since a view waits for its skeletons.
     private let jobs = SerialQueues<String>("view-jobs", threads: 64, capacity: 256)
+    private let plain: PlainLayers
 
-    init(_ store: Store, log: GateLog) {
+    init(_ store: Store, skeletons: Skeletons, log: GateLog) {
+        plain = PlainLayers(skeletons: skeletons)
         self.store = store
         self.log = log
         links = LayerLinks(store.directory)
@@ -52,7 +56,10 @@ final class ImageViews: Sendable {
         isServing.withLock { isServing in
             if isServing == true { return true }
             do throws(SystemError) {
-                for path in [root, root + "/images"] { try Directory.create(path, mode: 0o700) }
+                // A program that takes the option for a part of the path finds an empty directory too.
+                for name in ["", "/images", "/empty", "/empty,xino=off"] {
+                    try Directory.create(root + name, mode: 0o700)
+                }
                 let directory = try LinkDirectory(at: root + "/images", source: "chunkd-views")
                 try jobs.start()
                 try Thread.start("views") { [self] in
@@ -86,33 +93,83 @@ final class ImageViews: Sendable {
 
     func isMounted(_ id: UInt64) -> Bool { state.withLock { $0.mounted[id] != nil } }
 
+    // MARK: Plain overlays
+
+    /// Calls `answer`, on any thread, with whether BuildKit can mount the lower directories of a snapshot by itself.
+    func checkPlain(_ id: UInt64, _ prepare: @escaping Preparation, _ answer: @escaping @Sendable (Bool) -> Void) {
+        let outcome = Monitor<Bool?>(nil)
+        let deadline: Monotonic = .now.adding(milliseconds: Self.plainMilliseconds)
+        let isQueued: Bool =
+            jobs.add("plain \(id)") { [self] _ in
+                let isPlain: Bool = view(ofSnapshot: id).map { makePlain(below: $0, prepare) } ?? false
+                outcome.update { $0 = isPlain }
+            } && jobs.add("answer \(id)") { _ in answer(outcome.wait(until: deadline) { $0 } ?? false) }
+        if !isQueued { answer(false) }
+    }
+
+    private func makePlain(below view: View, _ prepare: @escaping Preparation) -> Bool {
+        var lowers: [PlainLayers.Lower] = view.stack.lowers.map { id in
+            guard links.image(of: id) == nil else { return .mounted(.layer(id)) }
+            return .directory(directory(of: id) + "/fs") { [self] body in
+                // Running containers may be using what other clients have committed.
+                guard let own: View = self.view(ofSnapshot: id), own.isWritable else {
+                    throw SystemError(EOPNOTSUPP, "change snapshot \(id)", "it is not a step of BuildKit")
+                }
+                try ensureMounted(own, prepare)
+                defer { unmountUnused([id]) }
+                try body(place(id))
+            }
+        }
+        if let image: Digest = view.stack.image { lowers.append(.mounted(.image(image))) }
+        do {
+            _ = try prepare(view.stack)
+            try plain.require(lowers)
+            return true
+        } catch {
+            log.log(.info, "BuildKit has to compare whole trees", ["snapshot": "\(view.id)", "reason": "\(error)"])
+            return false
+        }
+    }
+
+    /// The lower snapshots of BuildKit's read-only snapshots, which it may mount at any time and without notice.
+    func lowersOfReadOnlySnapshots() -> Set<UInt64> {
+        let names: [String] =
+            tolerating("cannot list snapshots") { try StoreFiles.names(in: store.directory.root + "/snapshots") } ?? []
+        let views: [View] = names.compactMap { UInt64($0).flatMap(view(ofSnapshot:)) }
+        return Set(views.filter { !$0.isWritable }.flatMap(\.stack.lowers))
+    }
+
     // MARK: Mounting
 
     /// The snapshot whose view has a name.
-    private func show(_ name: String, _ prepare: Preparation) throws(SystemError) -> UInt64? {
+    private func show(_ name: String, _ prepare: @escaping Preparation) throws(SystemError) -> UInt64? {
         guard let view: View = Digest(hex: name).map(view(ofImage:)) ?? UInt64(name).flatMap(view(ofSnapshot:)) else {
             return nil
         }
-        if state.withLock({ $0.mounted[view.id] != nil && $0.mounted.updateValue(.now, forKey: view.id) != nil }) {
-            return view.id
-        }
-        // A parent that was just committed is still the upper directory of its own view.
-        unmountUnused(view.stack.lowers.filter { isMounted($0) && links.image(of: $0) == nil })
-        do throws(StoreError) {
-            let skeletons: GateProtocol.SkeletonState = try prepare(view.stack)
-            try attempt("mount a view") { () throws(SystemError) in
-                // A lower snapshot may still be the upper directory of a view that is being unmounted.
-                try changing.withLocks(Set(view.stack.lowers + [view.id])) { () throws(SystemError) in
-                    // An unmount that failed has left it.
-                    if !Mount.isMountPoint(place(view.id)) { try mount(view, skeletons) }
-                    state.withLock { $0.mounted[view.id] = .now }
-                }
-            }
-        } catch {
+        // Now, since the parent cannot change safely once it is below this overlay.
+        if view.isWritable, !isMounted(view.id) { _ = makePlain(below: view, prepare) }
+        do throws(StoreError) { try ensureMounted(view, prepare) } catch {
             log.log(.warning, "an image's files cannot be shown", ["image": name, "error": "\(error)"])
             throw SystemError(EIO, "mount a view")
         }
         return view.id
+    }
+
+    private func ensureMounted(_ view: View, _ prepare: Preparation) throws(StoreError) {
+        if state.withLock({ $0.mounted[view.id] != nil && $0.mounted.updateValue(.now, forKey: view.id) != nil }) {
+            return
+        }
+        // A parent that was just committed is still the upper directory of its own view.
+        unmountUnused(view.stack.lowers.filter { isMounted($0) && links.image(of: $0) == nil })
+        let skeletons: GateProtocol.SkeletonState = try prepare(view.stack)
+        try attempt("mount a view") { () throws(SystemError) in
+            // A lower snapshot may still be the upper directory of a view that is being unmounted.
+            try changing.withLocks(Set(view.stack.lowers + [view.id])) { () throws(SystemError) in
+                // An unmount that failed has left it.
+                if !Mount.isMountPoint(place(view.id)) { try mount(view, skeletons) }
+                state.withLock { $0.mounted[view.id] = .now }
+            }
+        }
     }
 
     private func view(ofImage manifest: Digest) -> View? {

@@ -73,11 +73,13 @@ final class LayerMounts: Sendable {
 
     func forget(_ id: UInt64) { mounted.withLock { $0[id] = nil } }
 
-    func unmountIdle() {
+    /// - Parameter needed: snapshots that must stay mounted although no overlay has them now.
+    func unmountIdle(keeping needed: () -> Set<UInt64>) {
         guard mounted.withLock({ $0.count }) > Self.maxIdle,
             let table = tolerating("cannot read the mount table", { try MountEntry.all() })
         else { return }
-        let used: Set<UInt64> = Set(table.flatMap(links.snapshots))
+        var used: Set<UInt64> = Set(table.flatMap(links.snapshots))
+        if mounted.withLock({ $0.keys.count { !used.contains($0) } }) > Self.maxIdle { used.formUnion(needed()) }
         let expired: Monotonic = .now.subtracting(milliseconds: Self.promiseMilliseconds)
         let surplus: [(key: UInt64, value: Mounted)] = mounted.withLock { mounted in
             for id in used { mounted[id]?.lastUse = .now }

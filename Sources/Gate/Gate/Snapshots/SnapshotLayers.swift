@@ -29,7 +29,7 @@ final class SnapshotLayers: Sendable {
         self.log = log
         links = LayerLinks(images.store.directory)
         mounts = LayerMounts(images, skeletons: skeletons)
-        views = ImageViews(images.store, log: log)
+        views = ImageViews(images.store, skeletons: skeletons, log: log)
     }
 
     /// Takes over what an earlier process has left.
@@ -73,11 +73,16 @@ final class SnapshotLayers: Sendable {
         _ = views.begin(prepareView)
     }
 
-    /// Records a `showSnapshot` request; false if there are no views. It needs no turn.
-    func show(_ id: UInt64, _ request: GateProtocol.Request) throws(SystemError) -> Bool {
-        guard views.begin(prepareView) else { return false }
-        try views.record(request, for: id)
-        return true
+    /// Records and answers a `showSnapshot` request. It needs no turn.
+    func show(
+        _ id: UInt64, _ request: GateProtocol.Request, isWritable: Bool, _ answer: @escaping SnapshotAnswer
+    ) {
+        guard views.begin(prepareView) else { return answer(.done(0)) }
+        do throws(SystemError) { try views.record(request, for: id) } catch {
+            return answer(.refused(error.errno, "\(error)"))
+        }
+        guard !isWritable else { return answer(.done(1)) }
+        views.checkPlain(id, prepareView) { answer(.reply(errno: 0, value: 1, message: $0 ? "plain" : "")) }
     }
 
     /// Mounts the layers of a view and waits for their skeletons. It takes the turn itself.
@@ -262,7 +267,7 @@ final class SnapshotLayers: Sendable {
             for (image, entry) in unwanted.withLock({ $0 }) where entry.due < .now && discard(image, of: entry.chain) {
                 unwanted.withLock { $0[image] = nil }
             }
-            mounts.unmountIdle()
+            mounts.unmountIdle(keeping: views.lowersOfReadOnlySnapshots)
             skeletons.maintain()
         }
     }

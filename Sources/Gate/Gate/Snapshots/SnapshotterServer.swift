@@ -124,10 +124,7 @@ final class SnapshotterServer: Sendable {
             return layers.skeletons.require(layers.links.skeletons(of: stack), mayWait: mayWait) {
                 answer(.reply(errno: 0, value: $0.rawValue, message: users.report))
             }
-        case .showSnapshot(let id, _, _):
-            do throws(SystemError) { return answer(.done(try layers.show(id, request) ? 1 : 0)) } catch {
-                return answer(.refused(error.errno, "\(error)"))
-            }
+        case .showSnapshot(let id, _, let isWritable): return layers.show(id, request, isWritable: isWritable, answer)
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         case .removeRecord(let process, let record): isQueued = records.take(process: process, record, answer)
