@@ -122,13 +122,13 @@ try-arm64: release arm64 deps-test ## read images from this machine on emulated 
 demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
-bench: release ## measure the main results, and update docs/performance.md (root, 18 minutes)
+bench: release ## measure the main results, and update docs/performance.md (root, 10 minutes)
 	@$(RELEASE) --product chunksim
 	@Benchmarks/run
 	@Benchmarks/publish
 
-bench-containers: release ## measure container starts, reads and costs beside overlayfs (root)
-	@Benchmarks/run python node jvm reads costs
+bench-containers: release ## measure the starts of ordinary images, Docker builds, reads and costs (root)
+	@Benchmarks/run $(foreach case,node jvm python,cloud-$(case)-fanotify cloud-$(case)-loop) builds reads costs
 	@Benchmarks/publish
 
 bench-layers: release ## measure shared layers and 1,000 images on a node, with each engine and beside overlayfs (root)
@@ -141,8 +141,8 @@ bench-fleet: release ## measure a month of a cluster in miniature beside overlay
 		large-zstd large-memory
 	@Benchmarks/publish
 
-bench-cloud: release ## measure the first two nodes of a rollout beside the fastest containerd, with PyTorch and a cloud disk (root)
-	@Benchmarks/run $(foreach case,python torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop) \
+bench-cloud: release ## measure a rollout of PyTorch beside the fastest containerd, also on a cloud disk (root)
+	@Benchmarks/run $(foreach case,torch torch-disk,cloud-$(case)-fanotify cloud-$(case)-loop) \
 		mirror-torch mirror-torch-discarded retained-torch
 	@Benchmarks/publish
 

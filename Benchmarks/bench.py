@@ -31,10 +31,12 @@ class Image:
 
 
 class Bench:
-    def __init__(self, cache: Path, images: int = 1000, builds: int | None = None) -> None:
+    def __init__(self, cache: Path, images: int = 1000, builds: int | None = None, previous: str | None = None) -> None:
         self.cache, self.images = cache, images
         # Where the fleet's history ends early.
         self.builds = builds
+        # The programs of a release with which starts from a peer are compared.
+        self.previous = previous
         # The current section's round, from 0, and what it has measured so far.
         self.round = 0
         self.samples: dict[str, list[Run]] = {}

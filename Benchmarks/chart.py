@@ -11,7 +11,6 @@ BASELINE, CHUNKD, TEXT, MUTED = "#8c959f", "#0969da", "#1f2328", "#59636e"
 PANELS = [
     ("Time from pull to first output, beside the fastest containerd", "containerd",
      [row for case in rows.CLOUD_CASES for row in case.starts("fanotify")]),
-    ("Time from pull to first output", "overlayfs", [*rows.FIRST, *rows.UNINDEXED, *rows.LATER]),
     ("Registry traffic, eight new nodes at once", "overlayfs", rows.EIGHT_NODES[::2]),
     ("Time to get a model", "hf download", rows.MODELS),
     ("Costs", "overlayfs", [rows.EIGHT_SERVICES, rows.FROM_A_PEER]),

@@ -44,10 +44,10 @@ mkfs_options = ["--sort=none"]
 """
 HOSTS_FOR_AGENT = Path(rig.WORK, "hosts-for-agent")
 # What `containerd.defaultSnapshotter` implies in the chart.
-CHART_SETTINGS = "\n".join(f"{name}: {json.dumps(value)}" for name, value in {
+WITHOUT_INDEXER = "\n".join(f"{name}: {json.dumps(value)}" for name, value in {
     "gate": {"agentAwayDeadline": "10m"}, "mirror": {"enabled": True, "registries": "*", "quota": "2GiB"},
-    "hostsDir": str(HOSTS_FOR_AGENT), "credentials": {"fromPulls": "disk"},
-    "indexer": {"store": "cluster", "address": "10.77.0.2:4713"}}.items())
+    "hostsDir": str(HOSTS_FOR_AGENT), "credentials": {"fromPulls": "disk"}}.items())
+CHART_SETTINGS = f"{WITHOUT_INDEXER}\nindexer: {json.dumps({'store': 'cluster', 'address': '10.77.0.2:4713'})}"
 
 
 @functools.cache

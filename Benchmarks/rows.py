@@ -79,17 +79,33 @@ class CloudCase:
     image: str
     has_cloud_disk: bool = False
 
+    @property
+    def is_ordinary(self) -> bool:
+        """Such images are also started with an index, and on several nodes at once."""
+        return self.image in IMAGES
+
     def section(self, engine: str) -> str:
         return f"cloud-{self.image}{'-disk' if self.has_cloud_disk else ''}-{engine}"
 
     def starts(self, engine: str) -> list[Row]:
         return [Row(f"{self.title}: {sample} node", self.section(engine), sample) for sample in ("first", "second")]
 
+    def all_starts(self, engine: str) -> list[Row]:
+        first, second = self.starts(engine)
+        return [first, replace(first, title=f"{self.title}: first node, without the indexer", sample="alone"),
+                replace(first, title=f"{self.title}: first node, indexed", sample="indexed"), second,
+                replace(first, title=f"{self.title}: three nodes at once", sample="together"),
+                replace(first, title=f"{self.title}: already on the node", sample="warm")]
+
     def details(self, engine: str) -> list[Row]:
         name = self.section(engine)
         return [
             Row("First node", name, "first"),
             Row("A neighbor's fsync during that start, p99", name, "first", "fsync_p99_seconds", MILLISECONDS),
+            Row("CPU time of the machine for that start", name, "first", "cpu_seconds"),
+            Row("The same without the indexer", name, "alone", "cpu_seconds"),
+            Row("The same if the image has an index", name, "indexed", "cpu_seconds"),
+            Row("Traffic until the program is ready, if the image has an index", name, "indexed", "received_bytes", MIB),
             Row("Until the index exists", name, "index"),
             Row("Second node", name, "second"),
             Row("Until it has every chunk", name, "resident"),
@@ -97,6 +113,7 @@ class CloudCase:
             Row("A neighbor's fsync meanwhile, p99", name, "second", "fsync_p99_seconds", MILLISECONDS),
             Row("Its longest fsync", name, "second", "fsync_longest_seconds", MILLISECONDS),
             Row("Registry traffic for both nodes", name, "costs", "copies", COPIES),
+            Row("Registry traffic for three nodes at once", name, "together", "copies", COPIES),
             Row("Peak memory: agent", name, "costs", "agent_bytes", MIB),
             Row("Peak memory: chunkgate and chunksnap", name, "costs", "gate_bytes", MIB),
             Row("Peak memory: indexer", name, "costs", "indexer_bytes", MIB),
@@ -106,12 +123,8 @@ class CloudCase:
 PYTHON = CloudCase("Python", "python")
 TORCH = CloudCase("PyTorch", "torch")
 TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
-CLOUD_CASES = [PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
+CLOUD_CASES = [CloudCase("Node.js", "node"), CloudCase("JVM", "jvm"), PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
 CLOUD_ENGINES = ["fanotify", "loop"]
-
-
-def of_images(title: str, sample: str) -> list[Row]:
-    return [Row(f"{title}: {image}", name, sample) for name, image in IMAGES.items()]
 
 
 def copies(title: str, sample: str) -> Row:
@@ -137,12 +150,8 @@ def failures(name: str) -> Row:
     return Row("Failed pulls, failed reads and wrong files", name, "month", "failures", COUNT)
 
 
-FIRST = of_images("First start, indexed", "first")
-UNINDEXED = of_images("First start, no index", "unindexed")
-LATER = of_images("A peer has run it", "later")
-SLOW_LINKS = Row("The same at 200 Mbit/s: Python", "slow-links", "later")
-WARM = of_images("Already on the node", "warm")
-LOOP = Row("First start, indexed: Python", "loop", "first")
+SLOW_LINKS = Row("Python from a peer, when every link has 200 Mbit/s", "slow-links", "later")
+BUILDS = [Row(f"Eight steps on a base of 30,000 files, `{engine}`", "builds", engine) for engine in CLOUD_ENGINES]
 SKELETONS = [Row("First start, indexed: Python", "skeletons", "first"), Row("From a peer", "skeletons", "later")]
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
@@ -185,7 +194,6 @@ THROUGHPUT = [
 DAEMONS = [
     Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
     Row("CPU, idle, of one core", "idle", "idle", "cpu_percent", PERCENT),
-    Row("Peak memory for a first start and hydration: Python", "python", "first", "peak_bytes", MIB),
     Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
     Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB),
 ]
@@ -233,7 +241,7 @@ PEER_FAULTS = [
     Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT),
     *(Row(f"Read of 64 MiB that only a peer at 8 Mbit/s has, {kind} image", "peer-faults", f"slow-{kind}")
       for kind in ("native", "indexed")),
-    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "peer-faults", f"zones-{kind}", "copies", COPIES)
+    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "lossy-zones", f"zones-{kind}", "copies", COPIES)
       for kind in ("native", "indexed")),
 ]
 NEW_NODES = [
@@ -255,13 +263,13 @@ def failed_pulls(row: Row) -> Row:
 
 # By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
 MAIN_TABLES = {
-    "starts": ("chunkd", "overlayfs", [*FIRST, *UNINDEXED, *LATER, SLOW_LINKS, *WARM]),
+    "slow-links": ("chunkd", "containerd", [SLOW_LINKS]),
+    "builds": ("chunkd", "overlayfs", BUILDS),
     "models": ("chunkd", "`hf download`", MODELS),
     "costs": ("chunkd", "overlayfs", COSTS),
 }
 # The same for docs/reference/results.md.
 FURTHER_TABLES = {
-    "engines": ("`loop`", "`fanotify`", [LOOP]),
     "skeletons": ("With skeletons", "Without", SKELETONS),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "overlayfs", FLEET),

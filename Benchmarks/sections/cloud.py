@@ -1,4 +1,4 @@
-"""The first two nodes of a rollout with the chart's settings, beside containerd at its fastest and with its defaults."""
+"""The first nodes of a rollout with the chart's settings, beside containerd at its fastest and with its defaults."""
 
 import contextlib
 import datetime
@@ -9,21 +9,24 @@ import re
 import shutil
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import cloud_disk
 import hosts
 import rig
 from bench import Bench, Image
-from cloud_nodes import CHART_SETTINGS, CloudRuntime, start_indexer
+from cloud_nodes import CHART_SETTINGS, WITHOUT_INDEXER, CloudRuntime, start_indexer
 from report import Run, show
 from rig import usage
-from rig.shaped import REGIONAL
+from rig.shaped import REGIONAL, Shape
 from rows import CloudCase
 from testbed import Testbed
 
 FIRST, SECOND = 1, 2
 TIMEOUT = 900
+# For nodes that begin together, the registry's link has 1 Gbit/s.
+TOGETHER, SHARED_LINK = 3, Shape(20, 90_000_000, 125_000_000)
 
 
 def busy_seconds() -> float:
@@ -57,6 +60,10 @@ def registry_traffic(testbed: Testbed, image: Image) -> Run:
     return {"copies": round(sum(sizes) / image.size, 4), "requests": len(sizes)}
 
 
+def warm_start(runtime: CloudRuntime, image: Image) -> float:
+    return round(runtime.run(image), 3)
+
+
 @functools.cache
 def baseline(bench: Bench, case: CloudCase, snapshotter: str, _round: int) -> Run:
     """The sections of one run that differ only in the engine share it."""
@@ -65,6 +72,7 @@ def baseline(bench: Bench, case: CloudCase, snapshotter: str, _round: int) -> Ru
         runtime = CloudRuntime(testbed, FIRST, snapshotter)
         with disk_limits(testbed, case), cold_start(runtime, image, case) as (run, _):
             run |= registry_traffic(testbed, image)
+        run["warm_seconds"] = warm_start(runtime, image)
         # After a conflict in its settings, containerd silently pulls without its transfer service, and so without ranges.
         if snapshotter == "erofs" and run["requests"] <= len(image.blobs) + 3:
             raise rig.Failed("containerd did not fetch layers in ranges")
@@ -121,20 +129,62 @@ def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> di
         testbed.wait_until_complete(SECOND, TIMEOUT)
         complete = {"seconds": round(time.time() - began, 3), "sources": testbed.bytes_by_source(SECOND)}
     return {"first": first, "index": index, "second": second, "resident": resident, "complete": complete,
-            "costs": registry_traffic(testbed, image) | peak_memory(testbed, indexer)}
+            "costs": registry_traffic(testbed, image) | peak_memory(testbed, indexer),
+            "warm": {"seconds": warm_start(runtimes[SECOND], image)}}
+
+
+def two_nodes(bench: Bench, case: CloudCase, engine: str, programs: str | None = None) -> dict[str, Run]:
+    with cloud_disk.new_disk(), Testbed(bench, 2, REGIONAL, engine, CHART_SETTINGS, programs, zones="a") as testbed:
+        try:
+            results = roll_out(testbed, bench.real_image(case.image, is_indexed=False), case, engine)
+        finally:
+            keep_logs(testbed, case.section(engine))
+    return {name: show(name, run) for name, run in results.items()}
+
+
+def without_indexer(bench: Bench, case: CloudCase, engine: str, is_indexed: bool) -> Run:
+    """The first node's start. If the image has an index, it is from its pipeline."""
+    image, name = bench.real_image(case.image, is_indexed), "indexed" if is_indexed else "alone"
+    with cloud_disk.new_disk(), Testbed(bench, 1, REGIONAL, engine, WITHOUT_INDEXER, zones="a") as testbed:
+        with cold_start(CloudRuntime(testbed, FIRST, "chunkd"), image, case) as (run, _):
+            require_engine(testbed, FIRST, image, engine)
+        keep_logs(testbed, f"{case.section(engine)}-{name}")
+    return show(name, run)
+
+
+@functools.cache
+def together(bench: Bench, case: CloudCase, engine: str | None, _round: int) -> Run:
+    """The time until the last node is ready. Without an engine, for the fastest containerd."""
+    image = bench.real_image(case.image, is_indexed=False)
+    with (cloud_disk.new_disk(), ThreadPoolExecutor(TOGETHER) as pool,
+          Testbed(bench, TOGETHER, SHARED_LINK, engine, CHART_SETTINGS if engine else "", zones="a") as testbed):
+        if engine:
+            start_indexer(testbed)
+        runtimes = [CloudRuntime(testbed, node, "chunkd" if engine else "erofs") for node in range(1, TOGETHER + 1)]
+        usage.prepare(image.blobs, min(TOGETHER * 8 * image.size, 10 * usage.GIBIBYTE))
+        seconds = max(pool.map(lambda runtime: runtime.pull(image) + runtime.run(image), runtimes))
+        return show("together", {"seconds": round(seconds, 3)} | registry_traffic(testbed, image))
+
+
+def above_warm(results: dict[str, Run]) -> Run:
+    return {"seconds": round(results["second"]["seconds"] - results["warm"]["seconds"], 3)}
 
 
 def measure(case: CloudCase, engine: str, bench: Bench) -> None:
-    image = bench.real_image(case.image, is_indexed=False)
-    with (cloud_disk.new_disk(),
-          Testbed(bench, 2, REGIONAL, engine=engine, settings=CHART_SETTINGS, zones="a") as testbed):
-        try:
-            results = {name: show(name, run) for name, run in roll_out(testbed, image, case, engine).items()}
-        finally:
-            keep_logs(testbed, case.section(engine))
+    results = two_nodes(bench, case, engine)
+    if bench.previous:
+        bench.record("above warm", above_warm(results), above_warm(two_nodes(bench, case, engine, bench.previous)))
+    if case.is_ordinary:
+        results |= {"alone": without_indexer(bench, case, engine, False), "indexed": without_indexer(bench, case, engine, True)}
+        bench.record("together", together(bench, case, engine, bench.round), together(bench, case, None, bench.round))
     # No ratio depends on the default configuration, which takes the longest, so only the first round has it.
     sides = [baseline(bench, case, "erofs", bench.round), baseline(bench, case, "overlayfs", 0) if bench.round == 0 else None]
     for name, run in results.items():
-        # Without chunkd, each of the two nodes downloads the image.
-        fastest, default = ({"copies": 2 * side["copies"]} if side and name == "costs" else side for side in sides)
+        fastest, default = (side and comparable(name, side) for side in sides)
         bench.samples.setdefault(name, []).append({"chunkd": run, "baseline": fastest, "default": default})
+
+
+def comparable(name: str, side: Run) -> Run:
+    """The part of containerd's run that corresponds to one of chunkd's samples."""
+    # Without chunkd, each of the two nodes downloads the image.
+    return {"costs": {"copies": 2 * side["copies"]}, "warm": {"seconds": side["warm_seconds"]}}.get(name, side)

@@ -3,10 +3,12 @@
 import contextlib
 import functools
 import http.client
+import shutil
 import subprocess
 from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
+from pathlib import Path
 
 import foresight
 import hosts
@@ -135,6 +137,12 @@ class Nights(FleetRollouts):
     def downloaded(self, layer: Layer) -> int:
         return self.registry.sent[layer.digest] - self.registry.sampled[layer.digest]
 
+    def keep_logs(self, nodes: Iterable[Node]) -> None:
+        kept = Path(rig.TOP, ".build/logs/nights")
+        kept.mkdir(parents=True, exist_ok=True)
+        for node in nodes:
+            shutil.copy(node.directory / "chunkd.log", kept / f"{node.name}.log")
+
     def morning(self) -> None:
         """The current build of each service starts on one new worker, unless a stable node runs it."""
         builds = list(self.current.values())[STABLE_NODES:]
@@ -148,6 +156,8 @@ class Nights(FleetRollouts):
             if not is_kept:
                 shares = [f"{(self.downloaded(layer) - before[layer.digest]) / len(layer.blob):.0%}" for layer in build.image.layers]
                 rig.say(f"   {build.image.reference} needed the registry for {', '.join(shares)} of its layers")
+                rig.say(self.nodes[build.places[0]].text("explain", build.image.reference))
+                self.keep_logs([self.nodes[build.places[0]], *self.stable])
         private = [build for build in builds if build.image.repository.startswith("private/")]
         with self.phase("refusals"), ThreadPoolExecutor(NODES) as pool:
             for granted in pool.map(self.request_without_access, private):

@@ -30,7 +30,8 @@ class Scene:
         self.data: dict[str, memoryview] = {}
 
     def image(self, kind: str, mebibytes: int) -> Image:
-        bench, name, tree, layout = self.bench, f"faults/{self.bench.round}-{len(self.data)}", Path(rig.WORK, "tree"), Path(rig.WORK, "oci")
+        bench, tree, layout = self.bench, Path(rig.WORK, "tree"), Path(rig.WORK, "oci")
+        name = f"faults/{len(bench.pushed)}"
         self.data[name], self.left = self.left[:mebibytes * MEBIBYTE], self.left[mebibytes * MEBIBYTE:]
         tree.mkdir()
         (tree / "data").write_bytes(self.data[name])
@@ -165,11 +166,15 @@ def zones(scene: Scene, large: dict[str, Image]) -> None:
             scene.bench.record(f"zones-{kind}", {"copies": round(copies, 3), "seconds": round(max(map(sum, times)), 1)})
 
 
+def lossy_zones(bench: Bench) -> None:
+    scene = Scene(bench)
+    zones(scene, {kind: scene.image(kind, LARGE) for kind in KINDS})
+
+
 def measure(bench: Bench) -> None:
     scene = Scene(bench)
     large = {kind: scene.image(kind, LARGE) for kind in KINDS}
     for kind, image in large.items():
         slow_holder(scene, kind, image)
-    zones(scene, large)
     for fault in (large_packets, firewall, clock):
         fault(scene)
