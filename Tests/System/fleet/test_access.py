@@ -2,8 +2,6 @@
 
 import contextlib
 
-from rig.container_host import index
-
 from .scene import MEBIBYTE, equal
 
 
@@ -29,18 +27,6 @@ def test_tenant_with_all_digests(scene):
     for image in forged:
         scene.check_refused(second, image)
     assert not list((second.state / "gate/layers").glob(secret.diff_id.removeprefix("sha256:")))
-
-
-def test_unproven_layer_is_left_out_of_the_index_for_peers(scene):
-    """The tenant's index lists a stored layer. Peers with the tenant's manifest could otherwise get its gzip windows."""
-    node, secret, own = scene.nodes[0], scene.layer(MEBIBYTE), scene.layer()
-    scene.seed(node, scene.image("private/victim", secret, scene.layer()))
-    image, seen = index(scene.image("thief", own, secret, registry=scene.other_registry)), []
-    del scene.other_registry.content["thief"][secret.digest]
-    kept = node.state / f"agent/content/{image.manifest.removeprefix('sha256:')}.lazy"
-    with scene.other_registry.observing(lambda path: seen.append(kept.read_text()) if kept.exists() else None):
-        scene.check_refused(node, image)
-    assert seen and all(own.diff_id in text and secret.diff_id not in text for text in seen), seen
 
 
 @contextlib.contextmanager

@@ -9,6 +9,7 @@ import rig
 from fleet.scene import MEBIBYTE, equal
 from fleet.test_access import forge
 from models.support import TOKEN, WEIGHTS
+from rig.container_host import index
 from rig.memory_registry import LOGIN, Handler, MemoryRegistry, digest
 from tenants.test_sources import OpenHandler
 
@@ -142,6 +143,19 @@ def test_refused_pull_leaves_nothing_for_a_forged_image(pools):
         tenant = pools.add()
         for thief in check_no_access(pools, tenant, image):
             pools.check_refused(tenant, thief)
+
+
+def test_withheld_layer_is_left_out_of_the_index_for_peers(pools):
+    """A tenant's index lists it. Peers with the tenant's manifest could otherwise get its gzip windows."""
+    with MemoryRegistry(OpenHandler) as mirror:
+        holder, victim = entrusted(pools, mirror)
+        secret, own = victim.layers[0], pools.layer()
+        image, seen = index(pools.image("thief", own, secret, registry=pools.other_registry)), []
+        del pools.other_registry.content["thief"][secret.digest]
+        kept = holder.state / f"agent/content/{image.manifest.removeprefix('sha256:')}.lazy"
+        with pools.other_registry.observing(lambda _: seen.append(kept.read_text()) if kept.exists() else None):
+            pools.check_refused(holder, image)
+        assert seen and all(own.diff_id in text and secret.diff_id not in text for text in seen), seen
 
 
 def test_rollback_of_a_trusted_holder(pools, previous):
