@@ -60,11 +60,19 @@ package struct ImageAccess {
     package nonisolated let prover: Prover
     package nonisolated let stored: LayerAccess
     private let grant: RegistryAccess
+    private let grantedByKeys: KeyCheck
+
+    /// Those of some stored layers that this node would give to a peer with the keys that the request can derive.
+    package typealias KeyCheck = @Sendable ([OCIImage.Layer], ResolvedManifest) async -> Set<LayerPair>
 
     package var shares: ShareAccess { ShareAccess(stored: stored) }
 
-    package nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ prover: Prover) {
+    package nonisolated init(
+        _ dependencies: ImageDependencies, _ table: ImageTable, _ prover: Prover,
+        grantedByKeys: @escaping KeyCheck = { _, _ in [] }
+    ) {
         self.prover = prover
+        self.grantedByKeys = grantedByKeys
         stored = LayerAccess(dependencies: dependencies, table: table, layers: prover.layers)
         grant = RegistryAccess(dependencies: dependencies, table: table, prover: prover)
     }
@@ -131,7 +139,10 @@ package struct ImageAccess {
         _ unproven: Unproven, _ admission: Admission, parts: @Sendable (ResolvedManifest) async throws -> [BlobParts]
     ) async throws -> Admission {
         let manifest: ResolvedManifest = unproven.manifest
-        for layer in unproven.layers {
+        // Any node that lacks such a layer would get it from this one.
+        let granted: Set<LayerPair> = await grantedByKeys(unproven.layers, manifest)
+        for pair in granted { stored.layers.noteObtained(pair, for: manifest.request.reference.name) }
+        for layer in unproven.layers where !granted.contains(layer.pair) {
             let limit: UInt64 = try LayerAccess.archiveLimit(of: layer, in: manifest)
             stored.dependencies.logger.info(
                 "a layer of another image is downloaded to verify that this image has it too",

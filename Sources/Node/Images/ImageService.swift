@@ -61,7 +61,15 @@ package final class ImageService: Sendable {
             engine: puller.engine)
         let peers = ImagePeers(dependencies: dependencies, policy: sharing, copies: copies)
         recorder = ImageRecorder(dependencies)
-        let access = ImageAccess(dependencies, table, Prover(dependencies.registry, puller))
+        let access = ImageAccess(dependencies, table, Prover(dependencies.registry, puller)) { layers, manifest in
+            guard let keys: LayerKeys = copies?.keys else { return [] }
+            var granted: Set<LayerPair> = []
+            for (pair, key) in await keys.keys(of: layers, in: manifest)
+            where layers.contains(where: { $0.pair == pair }) {
+                if await keys.held(pair).contains(key) { granted.insert(pair) }
+            }
+            return granted
+        }
         pulls = PullSources(
             dependencies, table, recorder, access.prover, forContainers: settings.snapshotter.enabled,
             keepsCredentials: settings.mirror.enabled && settings.credentials.fromPulls != .off)

@@ -78,6 +78,17 @@ def test_builds_with_common_layers(pools):
     pools.check_morning(images[1])
 
 
+def test_pod_on_a_holder_shares_the_base_of_a_withheld_image(pools):
+    """Any other node would get the base from the holder, with the key from its own repository."""
+    trust(pools)
+    (holder,), base = pools.add_holders(1), pools.layer(4 * MEBIBYTE)
+    pools.run(pools.add(), retained := pools.image("private/one", base, pools.layer()))
+    pools.await_state(retained.manifest, 1)
+    pools.registry.sent.clear()
+    pools.run(holder, pools.image("two", base, pools.layer()))
+    pools.check_not_downloaded(base)
+
+
 @pytest.mark.parametrize("trusting", ["neither", "holder", "worker"])
 def test_doctor_names_what_is_not_retained(pools, trusting):
     holder = pools.add(cluster={"retain": "1GiB"} | ({"trustHolders": True} if trusting == "holder" else {}))
