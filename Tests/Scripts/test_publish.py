@@ -34,7 +34,7 @@ class Publish(unittest.TestCase):
 
     def test_a_failed_or_disturbed_section_is_left_out_and_named(self) -> None:
         complete, _ = self.publish()
-        for section, field, value in [("python", "failed", True), ("model", "busy", True), ("page-cache", "busy", True),
+        for section, field, value in [("costs", "failed", True), ("model", "busy", True), ("page-cache", "busy", True),
                                       ("fleet", "busy", True), ("new-nodes", "failed", True), ("kills", "passed", False)]:
             with self.subTest(section=section, field=field):
                 self.mark(section, **{field: value})

@@ -123,9 +123,9 @@ final class SkeletonDraft: Sendable {
 
         mutating func add(_ path: [UInt8], _ stub: Stub?) throws(SystemError) {
             var names: [ArraySlice<UInt8>] = path.split(separator: UInt8(ascii: "/")).filter { $0 != [0x2E] }
-            guard names.count <= 32, names.allSatisfy(Self.isOrdinary) else { return }
+            guard names.count <= 32, names.allSatisfy(Self.isValid) else { return }
             guard let stub else { return _ = links.insert(names) }
-            guard let name: [UInt8] = names.popLast().map(Array.init), stub.isOrdinary,
+            guard let name: [UInt8] = names.popLast().map(Array.init), stub.isSimple,
                 let (parent, position) = try directory(names), content.directories[position][name] == nil
             else { return }
             try SkeletonWriter.create(stub, as: Self.entryName(name), in: parent)
@@ -133,7 +133,7 @@ final class SkeletonDraft: Sendable {
             content.count += 1
         }
 
-        private static func isOrdinary(_ name: ArraySlice<UInt8>) -> Bool {
+        private static func isValid(_ name: ArraySlice<UInt8>) -> Bool {
             name.count <= 255 && name != [0x2E, 0x2E] && !name.contains(0) && !name.starts(with: ".wh.".utf8)
         }
 
@@ -170,7 +170,7 @@ final class SkeletonDraft: Sendable {
 }
 
 extension SkeletonDraft.Stub {
-    fileprivate var isOrdinary: Bool {
+    fileprivate var isSimple: Bool {
         attributes.xattrs.isEmpty && attributes.permissions <= 0o777 && attributes.uid != .max && attributes.gid != .max
     }
 
