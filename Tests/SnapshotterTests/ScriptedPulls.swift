@@ -1,7 +1,6 @@
 import ChunkCore
 @testable import Snapshotter
 import Synchronization
-import TestSupport
 
 extension ScriptedHost {
     func endPull(of manifest: Digest) async {}
@@ -12,7 +11,8 @@ extension ScriptedHost {
         if let failure = state.withLock({ $0.takeFailure }) { throw failure }
         if state.withLock({ $0.isStalled }) {
             state.withLock { $0.stalledPulls += 1 }
-            _ = await Wait.eventually(.seconds(60)) { self.state.withLock { !$0.isStalled } }
+            // Hundreds of pulls wait here at once, so each looks only four times a second.
+            for _ in 0..<240 where state.withLock({ $0.isStalled }) { try? await Task.sleep(for: .milliseconds(250)) }
         }
         if state.withLock({ $0.isSlow }) {
             // A slow pull, which the caller's departure ends early.

@@ -20,8 +20,11 @@ struct SnapshotServerTests {
         let server = RPCServer(listener: try StreamListener.duplicate(listener), service: rig.service)
         try await withThrowingTaskGroup(of: Void.self) { group in
             group.addTask { try await server.run() }
-            try await body(SnapshotsClient(socket: path))
-            server.stop()
+            do {
+                // The group waits for the server after a failure too.
+                defer { server.stop() }
+                try await body(SnapshotsClient(socket: path))
+            }
             try await group.waitForAll()
         }
     }
@@ -137,7 +140,11 @@ struct SnapshotServerTests {
         try await serving(rig) { client in
             let pulls = images.enumerated().map { number, image in
                 Task {
-                    try await client.prepare(
+                    // Each call has a connection of its own, and only 128 fit into the listener's queue.
+                    _ = await Wait.eventually(.seconds(20)) {
+                        rig.host.state.withLock { number < $0.stalledPulls + 64 }
+                    }
+                    return try await client.prepare(
                         .with {
                             $0.key = "slow-\(number)"
                             $0.labels = image.labels[0]
