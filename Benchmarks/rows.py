@@ -64,7 +64,7 @@ class Row:
     def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
         """`side` is `chunkd`, `baseline` or, in the cloud sections, `default`."""
         samples = section(self.section).get("samples", {}).get(self.sample, [])
-        return [sample[side] for sample in samples if self.key in (sample[side] or {})]
+        return [sample[side] for sample in samples if self.key in (sample.get(side) or {})]
 
     def values(self, side: str = "chunkd") -> list[float]:
         return [run[self.key] for run in self.runs(side)]
