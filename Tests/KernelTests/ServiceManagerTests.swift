@@ -1,6 +1,7 @@
 import ChunkCore
 import Glibc
 import LinuxSystem
+import ReadInterception
 import TestSupport
 import Testing
 
@@ -37,9 +38,13 @@ final class FakeDescriptorStore: Sendable {
     var names: [String] { held.withLock { $0.map(\.name) } }
 
     /// The fanotify groups among them.
-    var groups: [File] {
+    var groups: [File] { files(of: "anon_inode:[fanotify]") }
+
+    var journal: File? { files(of: "/memfd:chunkgate-journal (deleted)").first }
+
+    private func files(of target: String) -> [File] {
         held.withLock { $0.map(\.file) }.filter {
-            (try? BytePath("/proc/self/fd/\($0.descriptor)").readLink()) == Array("anon_inode:[fanotify]".utf8)
+            (try? BytePath("/proc/self/fd/\($0.descriptor)").readLink()) == Array(target.utf8)
         }
     }
 
@@ -79,6 +84,10 @@ struct ServiceManagerTests {
         var gate = try start()
         let info = try gate.connect().open(image)
         #expect(Wait.until(.seconds(20)) { manager.names.count == 11 }, "\(manager.names)")
+        // The mount's proof stays in the journal for a moment after its answer. No worker can read an event under that
+        // number meanwhile, but this process could.
+        let journal = try AccessJournal(file: try #require(manager.journal))
+        try #require(Wait.until(.seconds(20)) { (try? journal.pending()) == [] })
         gate.kill()
         let reader = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         // This process has the groups as systemd has them. It reads the event, and records it nowhere.
@@ -98,7 +107,7 @@ struct ServiceManagerTests {
         let next = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         try client.serve(image) { next.finished == 1 }
         #expect(try next.wait() == expected)
-        #expect(try client.counters()[.staleDenied, default: 0] > 0)
+        #expect(try client.counters()[.staleDenied, default: 0] > 0, "\(gate.process.log)")
         gate.stop()
     }
 
