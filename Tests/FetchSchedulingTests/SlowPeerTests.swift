@@ -13,6 +13,8 @@ import Testing
         var downloaders = 0
         var isParent = false
         var compression = 1
+        /// The time of an earlier request to a parent.
+        var askedParentAt: Double?
         let leaves: Bool
     }
 
@@ -38,6 +40,7 @@ import Testing
         Case(registryRate: 2e6, leaves: false), Case(peerRate: 50e6, registryRate: 1e9, leaves: false),
         Case(rank: .background, leaves: false), Case(rank: .replay, leaves: false),
         Case(downloaders: 7, leaves: false), Case(isParent: true, leaves: false), Case(compression: 8, leaves: true),
+        Case(askedParentAt: 9, leaves: false), Case(askedParentAt: 0, leaves: true),
     ])
     func onlyReadersLeaveAndOnlyForAMuchFasterRegistry(_ given: Case) throws {
         let name = try #require(NodeName("peer"))
@@ -53,6 +56,10 @@ import Testing
         if let rate = given.registryRate {
             let plan = try #require(want(63, .background, [.registry], at: 0).first)
             _ = stream(plan, rate: rate, from: 0, seconds: 8, &scheduler)
+        }
+        if let time = given.askedParentAt {
+            let parent = FetchSource.peer(try #require(NodeName("parent")), fetch: true)
+            try #require(want(62, .background, [parent, .registry], at: time).first?.source == parent)
         }
         let first = try #require(want(0, given.rank, [peer, .registry], at: 10).first)
         let out = stream(first, rate: given.peerRate, compression: given.compression, from: 10, seconds: 1, &scheduler)

@@ -53,6 +53,8 @@ extension FetchScheduler {
         guard case .peer(let name, fetch: false)? = source, let rate: Double = gauges[name]?.rate(now: clock),
             let state: State = states[key], state.rank == .demand || state.rank == .readAhead, !rates.isLimited
         else { return false }
+        // A parent becomes a supplier with its first response. Leaving it then would download its segment a second time.
+        if let asked: Duration = routes[key.blob]?.parent, clock - asked < Self.sharedTime { return false }
         let origin: Origin = origins.ordered(key.blob).first ?? .own
         guard !origins.hasFailed(origin), layout(of: key.blob, at: .registry(origin))?.isStream == false else {
             return false
