@@ -5,6 +5,7 @@ import io
 import os
 import re
 import shutil
+import signal
 import tarfile
 import threading
 from concurrent.futures import ThreadPoolExecutor
@@ -160,6 +161,35 @@ def test_drafts(scene, host, is_usable):
         require_same(listing(ours), listing(theirs))
     drafted = max(map(int, re.findall(r"drafted\W+(\d+)", host.log("chunkgate")[before:])))
     assert drafted >= count if is_usable else drafted == 0
+
+
+@pytest.mark.healthy
+def test_draft_from_an_index(scene, host):
+    """The skeleton is built while chunksnap is frozen, and so before containerd can ask for the layer."""
+    count = 600
+    layer = Layer.of_files({f"lazy/{number}": b"x" * number for number in range(count)})
+    image, (chunksnap,) = scene.image(scene.base(), layer, is_indexed=True), host.pids("chunksnap")
+    is_frozen = threading.Event()
+
+    def freeze(path):
+        if "/referrers/" in path and not is_frozen.is_set():
+            is_frozen.set()
+            os.kill(chunksnap, signal.SIGSTOP)
+
+    before = len(host.log("chunkgate"))
+    with ThreadPoolExecutor() as pool, scene.registry.observing(freeze):
+        pulled = pool.submit(host.containerd.pull, image)
+        try:
+            rig.until(cri.TIMEOUT, "the draft is complete",
+                      lambda: len(list(host.state.glob("gate/lower/.new-draft-*/lazy/*"))) == count)
+        finally:
+            is_frozen.set()
+            os.kill(chunksnap, signal.SIGCONT)
+        pulled.result()
+    scene.baseline.pull(image)
+    with host.containerd.files(image.chains[-1]) as ours, scene.baseline.files(image.chains[-1]) as theirs:
+        require_same(listing(ours), listing(theirs))
+    assert max(map(int, re.findall(r"drafted\W+(\d+)", host.log("chunkgate")[before:]))) == count
 
 
 @pytest.mark.healthy

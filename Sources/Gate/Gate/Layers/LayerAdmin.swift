@@ -170,7 +170,7 @@ final class LayerAdmin: Sendable {
                 syncer.wrote(complete: true)
             }
             images.remover.newLayers.note(layer)
-            skeletons.noteDownloaded(layer)
+            skeletons.noteStored(layer)
         }
         log.log(.info, "layer written", ["layer": "\(layer)"])
     }
@@ -284,14 +284,16 @@ final class LayerAdmin: Sendable {
         try requireRoom(for: layer, blobs: files.count - 2, chunks: try BlobTable.chunkCount(of: files[2...]))
         let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
         if images.store.trust.distrusts(signer) { throw refusal }
+        defer { skeletons.discardUnfinished(layer) }
         let isValid: Bool = try images.store.layers.addAttested(
             attestation, by: signer, headers: files[0], index: files.dropFirst(2).first,
-            dropDraft: { removeDraft(layer) },
+            dropDraft: { removeDraft(layer) }, beginSkeleton: { skeletons.begin(layer) },
             exclusively: { place throws(StoreError) in
                 try images.turn.withLock { _ throws(StoreError) in
                     if images.store.trust.distrusts(signer) { throw refusal }
                     try place()
                     images.remover.newLayers.note(layer)
+                    skeletons.noteStored(layer)
                 }
             })
         guard isValid else {

@@ -3,7 +3,7 @@ import Glibc
 import ImageFormat
 import LinuxSystem
 
-/// Creates the ordinary files of a skeleton while its layer is still being downloaded. Thread-safe.
+/// Creates the ordinary files of a skeleton before its layer has a bootstrap. Thread-safe.
 ///
 /// Its entries are unverified, and it knows nothing of the rules for layers. `SkeletonWriter` keeps only what agrees with
 /// the bootstrap.
@@ -31,7 +31,7 @@ final class SkeletonDraft: Sendable {
     private typealias Entry = (path: [UInt8], stub: Stub?)
 
     private struct State {
-        var waiting: [Entry] = []
+        var waiting: ArraySlice<Entry> = []
         var bytes: Int = 0
         var isBegun: Bool = false
         var isStopped: Bool = false
@@ -57,6 +57,8 @@ final class SkeletonDraft: Sendable {
         self.path = path
         self.mayContinue = mayContinue
     }
+
+    var isBegun: Bool { state.withLock { $0.isBegun } }
 
     /// Queues entries, and never waits for the disk.
     func add(_ entries: [LayerEntry]) {

@@ -2,12 +2,12 @@ import ChunkCore
 import LinuxSystem
 import Synchronization
 
-/// The drafts of skeletons, from the beginning of a layer's download until its skeleton is built. Thread-safe.
+/// The drafts of skeletons, from a layer's first tar header until its skeleton is built. Thread-safe.
 final class SkeletonDrafts: Sendable {
     private struct State {
-        /// The layers that chunkd is about to download for containers, the newest last.
+        /// The layers that chunkd is about to download or offer for containers, the newest last.
         var expected: [Digest] = []
-        /// By layer. `since` is the end of its download.
+        /// By layer. `since` is the time at which it was stored.
         var drafts: [Digest: (draft: SkeletonDraft, since: Monotonic?)] = [:]
         var number: Int = 0
     }
@@ -47,9 +47,11 @@ final class SkeletonDrafts: Sendable {
         }
     }
 
-    func noteDownloaded(_ layer: Digest) {
+    func noteStored(_ layer: Digest) {
         state.withLock { state in
             state.expected.removeAll { $0 == layer }
+            // A layer with few files leaves its place to another.
+            if state.drafts[layer]?.draft.isBegun == false { state.drafts[layer] = nil }
             state.drafts[layer]?.since = .now
         }
     }

@@ -108,7 +108,7 @@ final class Skeletons: Sendable {
         }
     }
 
-    /// Has the skeletons of these layers begun during their download.
+    /// Has the skeletons of these layers begun as soon as their tar headers arrive.
     func expect(_ layers: [Digest]) {
         if state.withLock({ $0.isSupported != false }) { drafts.expect(layers) }
     }

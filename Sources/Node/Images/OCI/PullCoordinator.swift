@@ -95,6 +95,7 @@ package final class PullCoordinator {
                 of: manifest, caller: opener.pulls.unconfirmedClient(of: manifest.request.reference))
         }
         try await puller.space.keepingLayers(of: manifest) {
+            expectSkeletons(of: manifest)
             let indexed: ResolvedManifest = await puller.indexes.indexed(manifest)
             var facts: PullPlan.Facts = known
             facts.missingLayers = indexed.missingLayers.count
@@ -119,6 +120,12 @@ package final class PullCoordinator {
         }
     }
 
+    private func expectSkeletons(of manifest: ResolvedManifest) {
+        let layers: [Digest] = manifest.missingDiffIDs.prefix(GateProtocol.maxNativeLayers).map(\.diffID)
+        guard manifest.request.inheritedLayers != nil, !layers.isEmpty else { return }
+        dependencies.gate.current?.send(.expectSkeletons(layers))
+    }
+
     /// Whether containerd can have a layer of an image whose download is still running.
     package func provides(_ chain: Digest, of manifest: ResolvedManifest) -> Bool {
         provided[Self.key(manifest)]?.contains(chain) == true && opener.table.isMounted(manifest.digest)
@@ -132,8 +139,6 @@ package final class PullCoordinator {
         guard let first: Int = manifest.request.inheritedLayers, !manifest.missingLayers.isEmpty else {
             return try await puller.download(manifest) { _, _ in }
         }
-        let expected: [Digest] = manifest.missingDiffIDs.prefix(GateProtocol.maxNativeLayers).map(\.diffID)
-        dependencies.gate.current?.send(.expectSkeletons(expected))
         let missing: Monitor<Set<Digest>> = Monitor(Set(manifest.missingLayers.map(\.diffID)))
         let provider: Task<Void, any Error> = Task {
             var end: Int = first
