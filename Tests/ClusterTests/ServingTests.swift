@@ -155,6 +155,25 @@ import Testing
         }
     }
 
+    /// Each id has its own fetch trees, so a node that changed ids would download segments that its parent has.
+    @Test func aLateRecordDoesNotChangeTheIDOfADownload() throws {
+        let manifest = ManifestKey(manifest: Array("manifest".utf8))
+        let layerID = WireID.blob(key.blob, index: key.index, key: manifest)
+        var swarm = Swarm(id: id, key: nil, layout: layout)
+        swarm.add(layerID, key: manifest, isOfLayer: true)
+        var index = ContentIndex()
+        let other = try #require(NodeName("other"))
+        for name in [above, other] { _ = index.setMember(name, zone: "", now: .zero) }
+        func chosen(after name: NodeName, has bits: UInt8, of blob: WireID, version: UInt32) -> WireID {
+            _ = index.apply(name, blob, version: version, ContentRecord(residency: [bits], chunkCount: 8), now: .zero)
+            swarm.chooseID(for: state.own, in: index)
+            return swarm.id
+        }
+        #expect(chosen(after: above, has: 0x01, of: id, version: 1) == id)
+        #expect(chosen(after: above, has: 0x07, of: layerID, version: 2) == id)
+        #expect(chosen(after: other, has: 0x3F, of: layerID, version: 1) == layerID, "it has another image")
+    }
+
     /// All nodes must agree on this order, since ties between ids go to the first.
     @Test func theIDsOfManyImagesAreKeptOnceAndInOrder() {
         let manifests = (0..<1000).map { ManifestKey(manifest: Array("manifest \($0)".utf8)) }

@@ -88,6 +88,23 @@ extension ContentIndex {
             .map(\.record.fraction).max()
     }
 
+    /// Of several ids for one blob, the position of that under which another live node has most of it; nil when no other
+    /// node is interested. A node's records of the same blob arrive at different times. So one that is still downloading
+    /// counts under the first of its ids, or the askers would change between the ids' fetch trees.
+    package func bestID(among ids: [WireID], besides own: NodeName) -> Int? {
+        let own = nodes.number(of: own)
+        var best: (position: Int, node: UInt32, fraction: Double)?
+        for (position, id) in ids.enumerated() {
+            for entry in blobs[id]?.entries ?? []
+            where entry.state != .gone && entry.node != own && nodes[entry.node].isLive {
+                let fraction: Double = entry.record.fraction
+                if fraction > best?.fraction ?? -1 { best = (position, entry.node, fraction) }
+            }
+        }
+        guard let best, best.fraction < 1 else { return best?.position }
+        return ids.firstIndex { blobs[$0]?[best.node].map { $0.state != .gone } ?? false }
+    }
+
     /// The number of other live nodes that want a blob and lack some of it, up to 64.
     package func downloaders(of blob: WireID, besides own: NodeName) -> Int {
         let own = nodes.number(of: own)

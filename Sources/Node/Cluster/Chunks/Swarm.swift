@@ -84,8 +84,7 @@ struct Swarm {
         let isSurvey: Bool = ids.count <= Self.maxRecent || now >= nextSurvey
         if isSurvey { nextSurvey = now + .seconds(1) }
         let places: [Int] = isSurvey ? Array(ids.indices) : ([0, chosen] + recent.compactMap(self.index(of:))).sorted()
-        let best: [Double] = places.map { index.largestFraction(of: ids[$0].id, besides: own) ?? -1 }
-        chosen = places[best.max().flatMap(best.firstIndex) ?? 0]
+        chosen = places[index.bestID(among: places.map { ids[$0].id }, besides: own) ?? 0]
     }
 
     var count: Int { layout.index.count }

@@ -22,7 +22,8 @@ package enum ChunkFetchResult: Sendable, Equatable {
 package final class PeerClient: Sendable {
     /// Limits of calls. The time that a request lets the peer wait is added to `firstByte`.
     package struct Limits: Sendable {
-        package var connect = Duration.seconds(1)
+        /// Long enough for one lost SYN, which TCP repeats after a second.
+        package var connect = Duration.milliseconds(1300)
         /// Time from the request to the first byte of the answer.
         package var firstByte = Duration.seconds(3)
         /// Time for a whole gossip exchange. The prober sets shorter limits.
