@@ -1,12 +1,18 @@
 """BuildKit makes the same layers as on overlayfs, and finds each step's changes without reading the base."""
 
+import contextlib
+import hashlib
+import shutil
 import tarfile
 
 import pytest
+import rig
 from rig import docker
 from rig.container_host import Host
 from rig.cri import Containerd
 from rig.memory_registry import Layer
+
+from .scene import MEBIBYTE
 
 pytestmark = pytest.mark.long
 
@@ -53,3 +59,31 @@ def test_build(scene, has_link):
     assert our_files == their_files
     if not has_link:
         assert our_layers == their_layers
+
+
+@contextlib.contextmanager
+def small_disk(directory, image):
+    rig.run("sh", "-ec", 'truncate -s 700M "$0"; mkfs.ext4 -q -m0 "$0"; mount -o loop "$0" "$1"', image, directory)
+    try:
+        yield
+    finally:
+        if directory.is_mount():
+            rig.run("umount", "--lazy", directory)
+        image.unlink()
+
+
+def test_nearly_full_disk(scene):
+    """The steps copy no data. The copies that would only make the build faster do not fit."""
+    content = scene.random.randbytes(32 * MEBIBYTE)
+    base = scene.image(docker.shell_layer(), Layer.of_files({"srv/large": content}), is_indexed=True)
+    host = Host(scene.disk / "builder-full", scene.registry)
+    with small_disk(host.state, scene.disk / "small.img"), host, docker.on_chunkd(host) as daemon:
+        daemon("pull", "--quiet", base.reference)
+        daemon.run(base.reference, "cat /srv/large /busybox >/dev/null")
+        rig.run("sync", "--file-system", host.state)
+        rig.run("fallocate", "-l", shutil.disk_usage(host.state).free - 60 * MEBIBYTE, host.state / "filler")
+        steps = ["chown app /srv/large", "mv /srv/large /opt", "sha256sum /opt/large >/opt/sum"]
+        daemon.build("built", "\nRUN ".join([f"FROM {base.reference}", *steps]))
+        assert shutil.disk_usage(host.state).free > 32 * MEBIBYTE
+        assert daemon.run("built", "cat /opt/sum").split()[0] == hashlib.sha256(content).hexdigest()
+        assert SLOW in host.log("chunkgate")

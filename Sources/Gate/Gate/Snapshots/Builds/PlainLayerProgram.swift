@@ -51,6 +51,11 @@ enum PlainLayerProgram {
     /// overlayfs copies a file's data when it is opened for writing.
     private static func copyUpData(of path: [UInt8], in merged: File) throws(SystemError) {
         let before: stat = try merged.entry(at: path).status()
+        // These copies only make a build faster, so they must not fill the disk that the build needs.
+        let space = try FileSystemSpace(of: merged)
+        guard space.free >= DiskFloor.bytes(of: space) + UInt64(before.st_size) else {
+            throw SystemError(ENOSPC, "copy up", String(decoding: path, as: UTF8.self))
+        }
         let file = try File(beneath: merged, path: path, flags: O_WRONLY | O_NONBLOCK)
         try retrying("futimens") { futimens(file.descriptor, [before.st_atim, before.st_mtim]) }
         withExtendedLifetime(file) {}
