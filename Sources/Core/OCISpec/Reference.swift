@@ -22,8 +22,6 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// The revision that is used when none is given.
     package static let defaultRevision: String = "main"
 
-    package var isHub: Bool { registry == Self.hubRegistry }
-
     /// The target of a manifest request.
     package enum Target: Hashable, Sendable, CustomStringConvertible {
         case tag(String)
@@ -43,7 +41,7 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// The digest when there is one (it wins over the tag), else the tag, else `latest` or `main`.
     package var target: Target {
         if let digest { return .digest(digest) }
-        return .tag(tag ?? (isHub ? Self.defaultRevision : Self.defaultTag))
+        return .tag(tag ?? (originKind == .hub ? Self.defaultRevision : Self.defaultTag))
     }
 
     /// Parses a reference; `OCISpecError` with `invalidReference` or `missingRegistry` says what is wrong with it.
@@ -188,7 +186,7 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     /// The reference that gives this image on any node at any time. A generated manifest cannot be requested by its
     /// digest, so the reference names what it was generated from.
     package func pinned(to digest: Digest, manifest: Manifest) -> Reference {
-        guard isHub else { return pinned(to: selection == .all ? digest : manifest.selectedFrom ?? digest) }
+        if isInRegistry { return pinned(to: selection == .all ? digest : manifest.selectedFrom ?? digest) }
         var pinned = Reference(unchecked: self, tag: manifest.hubCommit ?? tag, digest: digest)
         pinned.selection = selection.with(ref: cacheRef)
         return pinned
@@ -214,7 +212,7 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     }
 
     private func with(_ selection: FileSelection) throws(OCISpecError) -> Reference {
-        guard isHub || selection.layout == .plain else {
+        guard originKind == .hub || selection.layout == .plain else {
             throw OCISpecError(.invalidReference, "the layout \(selection.layout.rawValue) needs an hf:// reference")
         }
         var copy: Reference = self
@@ -233,13 +231,13 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         switch target {
         case .digest(let digest): return byDigest(digest)
         case .tag(let tag):
-            if isHub { return try Reference("\(name)@\(PercentEncoding.encode(tag))") }
+            if !isInRegistry { return try Reference("\(name)@\(PercentEncoding.encode(tag))") }
             return try Reference(registry: registry, repository: repository, tag: tag)
         }
     }
 
     /// `HOST[:PORT]/REPOSITORY` or `hf://ORG/MODEL`.
-    package var name: String { (isHub ? HubName.scheme : registry + "/") + repository }
+    package var name: String { registry + (isInRegistry ? "/" : "://") + repository }
 
     /// The text with the default tag or revision, unless there is a digest.
     package var canonical: String {
@@ -247,7 +245,8 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     }
 
     package var description: String {
-        let version: String = tag.map { isHub ? "@" + PercentEncoding.encode($0, keeping: "/") : ":" + $0 } ?? ""
+        let version: String =
+            tag.map { isInRegistry ? ":" + $0 : "@" + PercentEncoding.encode($0, keeping: "/") } ?? ""
         let pin: String = digest.map { "@\($0)" } ?? ""
         return name + version + pin + selection.suffix
     }

@@ -20,9 +20,9 @@ package struct RepositoryPattern: Hashable, Sendable {
     package init?(_ pattern: some StringProtocol) {
         isPrefix = pattern.hasSuffix("*")
         let given: String = isPrefix ? String(pattern.dropLast()) : String(pattern)
-        let isHub: Bool = given.hasPrefix(HubName.scheme)
-        text = isHub ? given.lowercased() : given
-        let ends: [String] = isHub ? ["a"] : Self.ends
+        let ignoresCase: Bool = given.hasPrefix(HubName.scheme)
+        text = ignoresCase ? given.lowercased() : given
+        let ends: [String] = ignoresCase ? ["a"] : Self.ends
         let names = isPrefix ? ends.map { [text] in text + $0 } : [text]
         guard names.contains(where: Self.isName) else { return nil }
     }

@@ -20,10 +20,10 @@ extension ControlError {
         }
     }
 
-    /// The same, without advice about registries and builds if the reference is to the Hub.
+    /// The same, without advice about registries and builds if the reference is to another origin.
     static func from(_ error: any Error, fetching reference: String) -> ControlError {
         var result: ControlError = from(error)
-        guard (try? Reference(reference))?.isHub == true else { return result }
+        guard (try? Reference(reference))?.isInRegistry == false else { return result }
         if [.integrity, .unauthorized].contains(result.code) { result.hint = "" }
         return result
     }

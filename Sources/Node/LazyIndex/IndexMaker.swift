@@ -183,7 +183,7 @@ package struct IndexMaker: Sendable {
     }
 
     private func image(_ reference: Reference, _ platform: Platform) async throws -> (Descriptor, OCIImage) {
-        guard !reference.isHub, reference.selection == .all else { throw LazyIndexError.notPublished(reference) }
+        guard reference.isInRegistry, reference.selection == .all else { throw LazyIndexError.notPublished(reference) }
         let found = try await registry.imageManifest(reference, platform: platform)
         guard found.manifest.layers.first?.mediaType != MediaTypes.bootstrap else {
             throw LazyIndexError.notOCIImage(found.descriptor.digest)

@@ -160,7 +160,7 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .notOCIImage(let manifest): "image \(manifest) is a native image: it needs no index"
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
-        case .notPublished(let model) where model.isHub:
+        case .notPublished(let model) where !model.isInRegistry:
             "\(model) is not in a registry: an indexer with indexer.store: cluster indexes it after its first mount"
         case .notPublished(let model):
             "\(model) selects files: index the whole artifact, whose index serves every selection"

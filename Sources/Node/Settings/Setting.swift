@@ -366,7 +366,7 @@ extension Setting {
     static func repository(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "HOST[:PORT]/NAME", defaultText: "", doc: doc, isSame: same(field)) { text, settings in
             let parsed: Reference? = try? Reference(text)
-            guard text.isEmpty || (parsed?.isHub == false && parsed?.description == parsed?.name) else {
+            guard text.isEmpty || (parsed?.isInRegistry == true && parsed?.description == parsed?.name) else {
                 return "a repository as HOST[:PORT]/NAME, without a tag"
             }
             settings[keyPath: field] = parsed?.name ?? ""

@@ -13,7 +13,7 @@ enum ImageSink: Sendable {
         switch destination {
         case .layout(let path, let tag): self = .layout(path: path, tag: tag ?? Reference.defaultTag)
         case .registry(let reference):
-            guard !reference.isHub, reference.selection == .all else {
+            guard reference.isInRegistry, reference.selection == .all else {
                 throw ImageBuildError(
                     .invalidArgument, "\(reference): a destination is oci:PATH[:TAG] or HOST[:PORT]/NAME[:TAG]")
             }

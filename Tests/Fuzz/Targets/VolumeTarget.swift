@@ -15,5 +15,6 @@ import Snapshotter
     require((source.credentials == nil) == secret.isEmpty, "a Secret is ignored")
     guard let credentials = source.credentials else { return }
     let forRegistry = credentials.dockerConfig ?? credentials.password
-    require((source.reference.isHub ? forRegistry : credentials.token) == nil, "credentials go to the wrong origin")
+    require(
+        (source.reference.isInRegistry ? credentials.token : forRegistry) == nil, "credentials go to the wrong origin")
 }

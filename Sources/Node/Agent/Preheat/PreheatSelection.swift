@@ -14,7 +14,7 @@ struct PreheatSelection: Equatable {
         var isRetained: Bool = false
 
         /// Whether the reference may resolve to another image later. A digest or a full commit hash cannot.
-        var canMove: Bool { image.digest == nil && !(image.isHub && HubRevision.isGitID(image.tag ?? "")) }
+        var canMove: Bool { image.digest == nil && !image.namesCommit }
     }
 
     /// One per reference, in the order of the list.

@@ -22,7 +22,10 @@ struct Heartbeat: Sendable {
     func send(_ report: ProgressReport) {
         var report: ProgressReport = report
         report.retryReason = reference.flatMap { images.stalls.error(of: $0.name) }
-        if reference?.isHub == true, images.dependencies.registry.hubRateLimitWait != nil { report.phase = "rateLimit" }
+        switch reference.flatMap(images.dependencies.registry.delay) {
+        case .rateLimit?: report.phase = "rateLimit"
+        case nil: break
+        }
         progress(report)
     }
 

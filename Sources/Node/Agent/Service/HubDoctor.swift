@@ -19,7 +19,7 @@ struct HubDoctor {
             (images.downloads.all ?? []).map(\.reference)
             + ((try? await images.dependencies.catalogue.images()) ?? []).map(\.repository)
         let models: [Reference] = Array(
-            names.lazy.compactMap { try? Reference($0) }.filter(\.isHub).prefix(Self.maxRepositories))
+            names.lazy.compactMap { try? Reference($0) }.filter { $0.originKind == .hub }.prefix(Self.maxRepositories))
         guard registry.isHubConfigured || !models.isEmpty else { return [] }
         guard let found = try? await withTimeout(Self.timeout, { await registry.examineHub(using: models) }) else {
             return [Self.failed("hub", "the Hub or its CDN did not answer within \(Self.timeout)", Self.reach)]

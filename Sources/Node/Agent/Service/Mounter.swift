@@ -152,7 +152,7 @@ extension ResolvedManifest {
         guard isModel else { return (nil, nil) }
         let requested: Reference? = try? Reference(text)
         // Any artifact can claim a commit in its annotations.
-        let commit: String? = (requested ?? reference).isHub ? document.hubCommit : nil
+        let commit: String? = (requested ?? reference).originKind == .hub ? document.hubCommit : nil
         return (commit, requested?.pinned(to: digest, manifest: document).description)
     }
 }

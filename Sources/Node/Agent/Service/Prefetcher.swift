@@ -124,7 +124,7 @@ struct Prefetcher {
         do {
             try await withTimeout(.seconds(5)) {
                 // A model may have come from another endpoint than the node's.
-                if !manifest.reference.isHub { try await registry.ping(registry: manifest.reference.registry) }
+                if manifest.reference.isInRegistry { try await registry.ping(registry: manifest.reference.registry) }
             }
         } catch let error as RegistryError { reason = error.message } catch {
             reason = "\(manifest.reference.registry) is not responding"

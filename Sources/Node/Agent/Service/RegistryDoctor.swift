@@ -27,7 +27,9 @@ struct RegistryDoctor {
         var used: Set<String> = []
         for image in (try? await catalogue.images()) ?? [] where image.repository != TestImage.repository {
             // A model may have come from another endpoint than the node's.
-            if let reference = try? Reference(image.repository), !reference.isHub { used.insert(reference.registry) }
+            if let reference = try? Reference(image.repository), reference.isInRegistry {
+                used.insert(reference.registry)
+            }
         }
         let all = configured.sorted() + used.subtracting(configured).sorted()
         var checks: [DoctorCheck] = await all.prefix(Self.maxRegistries).concurrentMap { name -> [DoctorCheck] in

@@ -5,7 +5,9 @@ import RegistryClient
 extension Requester {
     /// The requester of a call from chunkctl; nil if the node's own settings apply.
     static func administrator(_ hub: HubOverrides?, for text: String) -> Requester? {
-        guard let hub, hub != HubOverrides(), let reference = try? Reference(text), reference.isHub else { return nil }
+        guard let hub, hub != HubOverrides(), let reference = try? Reference(text), reference.originKind == .hub else {
+            return nil
+        }
         return Requester(RequestCredentials(hubToken: hub.token, hubEndpoint: hub.endpoint), for: reference)
     }
 

@@ -72,7 +72,8 @@ package final class PublicManifests: Sendable {
             let client: RegistryClient = clients[reference.registry] ?? registry.anonymous(at: reference.registry)
             clients[reference.registry] = client
             // The Hub has no mirrors.
-            let consent: Consent = reference.isHub ? .given : await client.consent(to: reference.byDigest(digest))
+            let consent: Consent =
+                reference.isInRegistry ? await client.consent(to: reference.byDigest(digest)) : .given
             if consent == .unknown { continue }
             if consent == .given, stored.withLock({ $0[Self.name(record.reference)] == nil }) { await store(record) }
             await disk.run { [self] in _ = unlink(path(name)) }
@@ -208,7 +209,7 @@ package final class PublicManifests: Sendable {
 
     /// Zero for a reference that is never kept or sought.
     private func ageLimit(of reference: Reference) -> Duration {
-        guard !reference.isHub || reference.digest != nil, reference.selection == .all,
+        guard reference.isInRegistry || reference.digest != nil, reference.selection == .all,
             policy.sharesLayers(of: reference.name)
         else { return .zero }
         return reference.digest == nil ? tagAge : Self.maxAge

@@ -101,7 +101,7 @@ package struct PieceDownload: Sendable {
                 let hasBegun: Bool = number > 0 || source.hasBegun.withLock { $0 }
                 // containerd takes such a pull over, and applies its own timeout.
                 if error.isSilence { throw error }
-                let isRefusedByCDN: Bool = error.mayPass && source.origin.isHub
+                let isRefusedByCDN: Bool = error.mayPass && source.origin.originKind == .hub
                 guard error.code == .rateLimited || hasBegun && (error.isOutage || isRefusedByCDN),
                     .now + pause <= end
                 else { throw error }

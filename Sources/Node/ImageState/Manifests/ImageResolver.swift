@@ -44,8 +44,8 @@ package struct ImageResolver {
         // A reference with a digest does not prove that its registry has given the image, so proven repositories come
         // first.
         let origin = ImageOrigin(reference: reference, provenAt: 0)
-        // Only the Hub can tell whether a digest belongs to a commit and a selection.
-        let named: Digest? = reference.isHub ? nil : await imageDigest(in: reference)
+        // Only the origin of a generated manifest can tell whether a digest belongs to a revision and a selection.
+        let named: Digest? = reference.isInRegistry ? await imageDigest(in: reference) : nil
         if let digest = known ?? named, reference.digest != nil {
             // A request's credentials are kept for later reads only once the origin has accepted them.
             guard requester != nil else { return (try await loader.manifest(digest, [origin]), name) }
@@ -71,7 +71,8 @@ package struct ImageResolver {
     /// pinned reference that has it.
     package func lastKnownImage(_ reference: Reference) async -> Digest? {
         if let known = await recorder.knownManifest(of: reference.canonical) { return known }
-        guard reference.isHub, reference.tag.map({ HubRevision.isGitID($0) }) ?? (reference.digest != nil) else {
+        guard !reference.isInRegistry, reference.tag.map({ HubRevision.isGitID($0) }) ?? (reference.digest != nil)
+        else {
             return nil
         }
         let names: [String]? = await recorder.attempt { try await $0.references(beginning: reference.name) }
@@ -87,7 +88,7 @@ package struct ImageResolver {
     private nonisolated func fetchPromptly(_ reference: Reference, _ loader: ManifestLoader) async throws
         -> ResolvedManifest
     {
-        guard reference.isHub else {
+        if reference.isInRegistry {
             return try await withTimeout(Self.resolveTimeout) { try await loader.fetchManifest(reference) }
         }
         return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.resolveTimeout) {
@@ -100,7 +101,7 @@ package struct ImageResolver {
     private func resolveAtOrigin(_ reference: Reference, _ loader: ManifestLoader) async throws -> (
         manifest: ResolvedManifest, name: String?
     ) {
-        if reference.isHub, let known: Digest = await lastKnownImage(reference),
+        if reference.originKind == .hub, let known: Digest = await lastKnownImage(reference),
             await dependencies.registry.isAnonymous(reference.byDigest(known))
         {
             do { return (try await fetchPromptly(reference, loader), Self.canonical(reference)) } catch
@@ -122,14 +123,14 @@ package struct ImageResolver {
     package func proveDownload(of manifest: ResolvedManifest) async throws {
         let inline: Set<Digest> = Set(manifest.image.files.filter { $0.data != nil }.map(\.digest))
         let layers: [Descriptor] = manifest.document.layers.filter { $0.size > 0 && !inline.contains($0.digest) }
-        if !manifest.request.reference.isHub, let largest = layers.max(by: { $0.size < $1.size }) {
+        if manifest.request.reference.isInRegistry, let largest = layers.max(by: { $0.size < $1.size }) {
             try await dependencies.registry(for: manifest).proveAccess(to: largest, of: manifest.request.reference)
         }
     }
 
     /// The reference's digest, unless that names the whole artifact from which the reference selects files.
     private func imageDigest(in reference: Reference) async -> Digest? {
-        guard let digest = reference.digest, !reference.isHub, reference.selection != .all else {
+        guard let digest = reference.digest, reference.isInRegistry, reference.selection != .all else {
             return reference.digest
         }
         guard let stored = await loader.stored(digest, []) else { return nil }

@@ -63,7 +63,7 @@ package struct ManifestLoader: Sendable {
     }
 
     package func download(_ digest: Digest, from reference: Reference) async throws -> RawManifest {
-        try await download(reference.isHub ? reference.pinned(to: digest) : reference.byDigest(digest))
+        try await download(reference.isInRegistry ? reference.byDigest(digest) : reference.pinned(to: digest))
     }
 
     private func download(_ reference: Reference) async throws -> RawManifest {
@@ -78,10 +78,10 @@ package struct ManifestLoader: Sendable {
 
     /// During an outage, a public manifest can come from the cluster. A tenant's request always needs the registry.
     private func fetch(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
-        if reference.isHub, let known = dependencies.publicManifests, requester?.hasOwnHub != true {
+        if reference.originKind == .hub, let known = dependencies.publicManifests, requester?.hasOwnHub != true {
             return try await fetch(model: reference, known)
         }
-        guard let known = dependencies.publicManifests, requester?.isNode != false, !reference.isHub else {
+        guard let known = dependencies.publicManifests, requester?.isNode != false, reference.isInRegistry else {
             return try await registry.manifest(reference)
         }
         let found: FetchedManifest

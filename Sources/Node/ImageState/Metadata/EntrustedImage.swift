@@ -60,7 +60,7 @@ package struct EntrustedImage: Codable, Equatable, Sendable {
         guard SHA256.hash(Array(config)) == expected else {
             throw AgentError(.cluster, "a peer has sent a wrong config for \(reference)")
         }
-        guard image.image.whole == nil, image.isModel || !reference.isHub else {
+        guard image.image.whole == nil, image.isModel || reference.isInRegistry else {
             throw AgentError(.cluster, "\(reference.registry) cannot have served \(reference)")
         }
         return image

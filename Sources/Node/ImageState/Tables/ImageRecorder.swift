@@ -55,7 +55,7 @@ package final class ImageRecorder {
         guard let name else { return }
         var names: [String] = [name]
         // A generated manifest cannot be requested by its digest, so it also gets the name that reproduces it.
-        if let reference = try? Reference(name), reference.isHub || manifest.document.selectedFrom != nil {
+        if let reference = try? Reference(name), !reference.isInRegistry || manifest.document.selectedFrom != nil {
             names.append(reference.pinned(to: manifest.digest, manifest: manifest.document).canonical)
         }
         for name in names where await knownManifest(of: name) != manifest.digest { await record(manifest, blobs, name) }

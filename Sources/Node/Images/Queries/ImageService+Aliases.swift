@@ -26,8 +26,8 @@ extension ImageService {
     package func manifest(aliased text: String) async -> Digest? {
         let reference: Reference? = Digest(text) == nil ? try? Reference(text) : nil
         var named: Digest? = Digest(text) ?? reference?.digest
-        if named == nil, let reference, !reference.isHub { named = await self.digest(ofTag: reference) }
-        guard let digest: Digest = named, reference?.isHub != true else { return nil }
+        if named == nil, let reference, reference.isInRegistry { named = await self.digest(ofTag: reference) }
+        guard let digest: Digest = named, reference?.isInRegistry != false else { return nil }
         func isKnown(_ manifest: Digest) -> Bool {
             table.states[manifest] != nil || dependencies.reports.leftToContainerd("\(manifest)") != nil
         }

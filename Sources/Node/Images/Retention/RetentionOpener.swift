@@ -62,7 +62,7 @@ struct RetentionOpener {
     /// Whether the registry serves an image to anyone, although a member has described it as private.
     func turnsOutPublic(_ offer: RetentionOffer) async throws -> Bool {
         let image: Reference = try Reference(offer.reference).byDigest(offer.manifest)
-        if image.isHub {
+        if !image.isInRegistry {
             _ = try await resolve(offer)
             return await registry.isAnonymous(image)
         }
@@ -95,7 +95,7 @@ struct RetentionOpener {
     /// Peers find an image only under the visibility that they give it. An open image keeps the one that it has.
     private func decidePrivacy(of manifest: ResolvedManifest, isOfferedAsPublic: Bool) async throws -> Bool {
         let image: Reference = manifest.reference.byDigest(manifest.digest)
-        guard isOfferedAsPublic, !image.isHub, opener.peers.policy.policy(of: image.name) == .byCredentials,
+        guard isOfferedAsPublic, image.isInRegistry, opener.peers.policy.policy(of: image.name) == .byCredentials,
             opener.dependencies.cluster?.images.isPrivate(manifest.digest) == false,
             let visibility: ImageVisibility = opener.dependencies.registry.visibility
         else { return await opener.peers.sharing(of: manifest)?.key != nil }

@@ -126,7 +126,7 @@ final class UsedImages {
         }
         // A generated manifest can only be requested by what it was generated from.
         let generated: [Reference] = record.references.compactMap { try? Reference($0) }
-            .filter { $0.name == origin.name && $0.digest != nil && ($0.isHub || $0.selection != .all) }
+            .filter { $0.name == origin.name && $0.digest != nil && (!$0.isInRegistry || $0.selection != .all) }
         let reference: Reference =
             generated.first { $0.tag.map { HubRevision.isGitID($0) } == true } ?? generated.first
             ?? origin.byDigest(image)

@@ -79,7 +79,7 @@ package struct IndexSources: Sendable {
         }
         if let stored, await use(stored) { return failures }
         // The Hub stores no indexes, and a request for one would count against its rate limit.
-        if manifest.indexOrigins[0].isHub || !manifest.request.searchesRepositories { return failures }
+        if !manifest.indexOrigins[0].isInRegistry || !manifest.request.searchesRepositories { return failures }
         let published: Digest = manifest.publishedDigest
         let origins: [IndexSearch.Repository] = manifest.indexOrigins.map { origin in
             .ofImage(manifest.imageIndex.flatMap { $0.name == origin.name ? $0.withoutSelection : nil } ?? origin)

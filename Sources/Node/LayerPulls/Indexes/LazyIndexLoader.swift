@@ -322,7 +322,7 @@ package struct LazyIndexLoader: Sendable {
                 "layers": "\(progress.missing.count)",
             ])
         let origin: Reference = progress.manifest.indexOrigins[0]
-        if result != .refused, !origin.isHub { sources.onMissingIndex(origin) }
+        if result != .refused, origin.isInRegistry { sources.onMissingIndex(origin) }
     }
 
     private func keepForPeers(_ progress: Progress) async {

@@ -68,7 +68,7 @@ extension RegistryClient {
     /// - Parameter model: the manifest, if it is a model's. A registry may show it and still protect the files.
     package func isAnonymous(_ reference: Reference, model: Manifest? = nil) async -> Bool {
         let configuration: RegistryConfiguration = configuration
-        if reference.isHub { return await configuration.visibility?.verdict(on: reference) == .anonymous }
+        if !reference.isInRegistry { return await configuration.visibility?.verdict(on: reference) == .anonymous }
         let file: Descriptor? = model?.layers.max { $0.size < $1.size }
         guard await hasNoConfiguredCredentials(reference) else {
             if configuration.visibility?.isOfferedAsPublic(reference) == true {
@@ -91,7 +91,7 @@ extension RegistryClient {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
         // A generated manifest cannot be requested by its digest.
-        if reference.isHub { return false }
+        if !reference.isInRegistry { return false }
         let consent: Consent = await anonymous(at: reference.registry).consent(to: reference, file: file)
         await visibility?.note(ImageVisibility.Verdict(anonymous: consent), on: reference)
         return consent == .given

@@ -27,7 +27,7 @@ extension RegistryClient {
     /// The descriptor that the registry gives for the reference now. The request is HEAD, and GET if the answer to HEAD
     /// is incomplete.
     package func resolve(_ reference: Reference) async throws(RegistryError) -> Descriptor {
-        if reference.isHub || reference.selection != .all { return try await manifest(reference).descriptor }
+        if !reference.isInRegistry || reference.selection != .all { return try await manifest(reference).descriptor }
         if let client = try exclusiveClient(for: reference) { return try await client.resolve(reference) }
         return try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
             (endpoint, attempts) throws(RegistryError) in
@@ -59,11 +59,12 @@ extension RegistryClient {
         return Descriptor(mediaType: type, digest: digest, size: size)
     }
 
-    /// The manifest or index that a reference stands for, verified. For the Hub and for a selection it is generated.
+    /// The manifest or index that a reference stands for, verified. For other origins and for a selection it is generated.
     package func manifest(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
-        if reference.isHub {
-            return try await HubResolver(client: self, access: try await hubAccess(to: reference)).manifest()
-        }
+        try await origin(reference).manifest(reference, self)
+    }
+
+    func registryManifest(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
         guard reference.selection == .all else { return try await selectedManifest(reference) }
         let fetched: FetchedManifest = try await (exclusiveClient(for: reference) ?? self).published(reference)
         // Indexes are looked up under that digest, so a forged one could borrow a private artifact's.
@@ -146,7 +147,10 @@ extension RegistryClient {
     /// The size of a blob in bytes, as the registry reports it; throws `unexpectedStatus` when it reports none. A
     /// client that gets an answer may also pull the blob.
     package func blobSize(_ digest: Digest, of reference: Reference) async throws(RegistryError) -> UInt64 {
-        if reference.isHub { return try await hubLocation(of: digest, in: reference).size }
+        try await origin(reference).size(of: digest, in: reference, self)
+    }
+
+    func registryBlobSize(_ digest: Digest, of reference: Reference) async throws(RegistryError) -> UInt64 {
         if let client = try exclusiveClient(for: reference) { return try await client.blobSize(digest, of: reference) }
         return try await overEndpoints(reference.registry) { (endpoint, attempts) throws(RegistryError) in
             let repository = endpoint.repository(reference.repository)

@@ -40,7 +40,7 @@ extension RegistryClient {
         of subject: Digest, artifactTypes: [String], in reference: Reference, attempts wanted: Int? = nil,
         priority: TransferPriority = .onDemand
     ) async throws(RegistryError) -> ReferrersListing {
-        if reference.isHub { return ReferrersListing(artifacts: [], isTagged: false) }
+        if !reference.isInRegistry { return ReferrersListing(artifacts: [], isTagged: false) }
         var ofMirror: ReferrersListing?
         // The credentials of pulls may be meant for a cache that has asked for some. containerd would send them no further.
         var isPastLockedCache: Bool = false

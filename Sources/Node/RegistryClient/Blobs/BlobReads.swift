@@ -38,22 +38,20 @@ extension RegistryClient {
                 .sizeMismatch, "bytes \(range) of a blob of \(totalSize.map(String.init) ?? "2^63") bytes")
         }
         guard !range.isEmpty else { return RangeResult(host: reference.registry, exchanges: 0, isRangeIgnored: false) }
-        if let client = try exclusiveClient(for: reference) {
-            return try await client.blobRange(
-                digest, of: reference, range: range, totalSize: totalSize, priority: priority, control: control,
-                bypassingCaches: bypassingCaches, waitsForCache: waitsForCache, isAwaited: isAwaited,
-                needsRange: needsRange, sink: sink)
-        }
         let progress = RangeProgress(
             RangeReader(wanted: range, totalSize: totalSize), isAwaited: isAwaited && priority != .prefetch,
             needsRange: needsRange, sink: sink)
-        if reference.isHub {
-            return try await hubRange(
-                digest, of: reference, progress, priority: priority, control: control,
-                bypassingCaches: bypassingCaches, waits: waitsForCache)
-        }
+        let request = RangeRequest(
+            blob: digest, reference: reference, progress: progress, totalSize: totalSize, priority: priority,
+            control: control, bypassesCaches: bypassingCaches, waitsForCache: waitsForCache)
+        return try await origin(reference).read(request, self)
+    }
+
+    func registryRange(_ request: RangeRequest) async throws(RegistryError) -> RangeResult {
+        let (digest, reference, progress) = (request.blob, request.reference, request.progress)
+        let bypassingCaches: Bool = request.bypassesCaches
         // A read of the first byte only checks what a blob is, or that it exists.
-        let spooledSize: UInt64? = range == 0..<1 || needsRange ? nil : totalSize
+        let spooledSize: UInt64? = progress.rest == 0..<1 || progress.needsRange ? nil : request.totalSize
         let end: ContinuousClock.Instant = .now + longWait
         while true {
             let warmed: Int = blobs.withLock { $0.warmed }
@@ -68,7 +66,7 @@ extension RegistryClient {
                     var call = RegistryCall(
                         endpoint: endpoint, chain: RedirectPolicy(start: url, endpoint: endpoint.origin),
                         scopes: ["repository:\(repository):pull"], operation: .range,
-                        priority: priority, bufferSize: .blob, total: nil, control: control)
+                        priority: request.priority, bufferSize: .blob, total: nil, control: request.control)
                     if bypassingCaches {
                         call.headers = [("Cache-Control", "no-cache")]
                         // The wrong bytes may have come from there.
@@ -80,7 +78,7 @@ extension RegistryClient {
                     return try await readRange(call, target, progress, attempts: attempts)
                 }
             } catch {
-                guard waitsForCache, [.unreachable, .circuitOpen].contains(error.code), Self.retriesEnd == nil,
+                guard request.waitsForCache, [.unreachable, .circuitOpen].contains(error.code), Self.retriesEnd == nil,
                     ContinuousClock.now < end, await waitForCache(of: reference.registry, warmed: warmed)
                 else { throw Task.isCancelled ? .cancellation : error }
             }

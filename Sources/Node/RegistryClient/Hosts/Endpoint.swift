@@ -70,8 +70,9 @@ extension RegistryConfiguration {
 
     /// The registry's own endpoint.
     func origin(of registry: String) throws(RegistryError) -> Endpoint {
-        guard registry != Reference.hubRegistry else {
-            throw RegistryError(.configuration, "this needs an OCI registry: hf:// repositories can only be read")
+        guard OriginKind(registry: registry) == .registry else {
+            throw RegistryError(
+                .configuration, "this needs an OCI registry: \(registry):// repositories can only be read")
         }
         let scheme: HTTPURL.Scheme = entry(registry)?.usesPlainHTTP == true ? .http : .https
         let authority = registry == DockerHub.name ? DockerHub.authority : registry

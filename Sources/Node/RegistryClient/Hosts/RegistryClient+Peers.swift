@@ -21,7 +21,7 @@ extension RegistryClient {
     package func onBehalfOfPeer<Value: Sendable>(
         for image: Reference, allowsLocal: Bool = false, _ body: @Sendable () async throws -> Value
     ) async throws -> Value {
-        if image.isHub || configuration.entry(image.registry) != nil { return try await body() }
+        if !image.isInRegistry || configuration.entry(image.registry) != nil { return try await body() }
         let offered = OfferedRegistry(name: image.registry, allowsLocal: allowsLocal)
         let origin: HTTPURL.Origin = try configuration.origin(of: image.registry).origin
         guard offered.allows(RedirectPolicy.literalScope(origin) ?? .global) else {

@@ -134,10 +134,4 @@ extension RegistryClient {
         }
         await settings.records.record(locations, in: reference.name, replacing: gitIDs != nil)
     }
-
-    /// Restores missing records of a Hub model from its stored manifest.
-    package func restoreRecords(from manifest: [UInt8], of reference: Reference) async {
-        guard reference.isHub, let list = try? FileList(manifest: manifest) else { return }
-        await record(list, of: reference, gitIDs: nil)
-    }
 }

@@ -82,7 +82,8 @@ extension RegistryClient {
 
     /// Offers peers all small files of a Hub model on this node.
     package func offerSmallFiles(of image: Reference, manifest: [UInt8]) async {
-        guard image.isHub, let peers = hub.peers.withLock({ $0 }), let list = try? FileList(manifest: manifest),
+        guard image.originKind == .hub, let peers = hub.peers.withLock({ $0 }),
+            let list = try? FileList(manifest: manifest),
             list.annotations[ModelAnnotations.repository] == image.repository
         else { return }
         var gitIDs: [FileContent: String] = [:]

@@ -97,7 +97,7 @@ package struct PieceFetcher: Sendable {
         _ piece: Range<UInt64>, of layer: Descriptor, in repository: Reference, bypassingCaches: Bool,
         isAwaited: Bool, into sink: some BlobSink
     ) async throws {
-        let timeout: Duration = pieceTimeout + (repository.isHub ? HubAccess.timeout : .zero)
+        let timeout: Duration = pieceTimeout + registry.origin(repository).rateLimitTime
         let message: String = "\(repository.registry) did not deliver \(piece.count) bytes of a layer within \(timeout)"
         let watched = SilenceWatch.Sink(base: sink, watch: silence, repository: repository.name)
         let request: @Sendable () async throws -> Void = {

@@ -19,7 +19,7 @@ extension ProviderRequest {
         let words = String(decoding: bytes, as: UTF8.self).split(separator: " ", omittingEmptySubsequences: false)
         // The repository goes into the plugin's JSON as it is.
         guard words.count == 2, words[1].allSatisfy({ $0.isLetter || $0.isNumber || "._-:/[]".contains($0) }),
-            let reference = try? Reference(String(words[1])), !reference.isHub
+            let reference = try? Reference(String(words[1])), reference.isInRegistry
         else { return nil }
         self.init(provider: String(words[0]), repository: String(words[1]))
     }

@@ -51,7 +51,7 @@ extension RegistryClient {
     /// The client for an exclusive request to a registry, or the node's own. It shares no token, redirect or copy with
     /// this one. Nil for other requests.
     func exclusiveClient(for reference: Reference) throws(RegistryError) -> RegistryClient? {
-        guard !reference.isHub, let requester = requester(for: reference.name) else { return nil }
+        guard reference.isInRegistry, let requester = requester(for: reference.name) else { return nil }
         if requester.isNode { return withoutLentCredentials }
         let credential: RegistryCredential? = try requester.credential.get()
         guard requester.isExclusive else { return nil }

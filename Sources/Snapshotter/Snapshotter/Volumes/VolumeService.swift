@@ -57,7 +57,7 @@ struct VolumeService: Sendable {
         let image: Digest = try await Caller.waits(for: { await agent.open(source) }).get()
         do {
             // In a registry, the digest may be that of an index or of the unfiltered artifact. chunkd checks those.
-            if source.reference.isHub, let pinned: Digest = source.reference.digest, pinned != image {
+            if !source.reference.isInRegistry, let pinned: Digest = source.reference.digest, pinned != image {
                 throw RPCError(.failedPrecondition, "requested \(pinned), but chunkd returned \(image)")
             }
             try mounts.bind(image, at: target)

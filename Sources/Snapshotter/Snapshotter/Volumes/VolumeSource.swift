@@ -25,7 +25,7 @@ package struct VolumeSource: Sendable {
 
     package init(attributes: [String: String], secret: [String: String]) throws(RPCError) {
         let reference: Reference = try Self.reference(in: attributes)
-        self.credentials = try Self.credentials(in: secret, isHub: reference.isHub)
+        self.credentials = try Self.credentials(in: secret, for: reference.originKind)
         self.reference = reference
     }
 
@@ -61,10 +61,12 @@ package struct VolumeSource: Sendable {
     }
 
     /// Takes only what the reference's origin needs, so that one Secret can serve both kinds.
-    private static func credentials(in secret: [String: String], isHub: Bool) throws(RPCError) -> Credentials? {
+    private static func credentials(in secret: [String: String], for origin: OriginKind) throws(RPCError)
+        -> Credentials?
+    {
         guard !secret.isEmpty else { return nil }
         var found: Credentials = Credentials()
-        if isHub {
+        if origin == .hub {
             found.token = secret["token"] ?? secret["HF_TOKEN"] ?? secret["HUGGING_FACE_HUB_TOKEN"]
         } else if let config: String = secret[".dockerconfigjson"] {
             found.dockerConfig = config
@@ -74,7 +76,7 @@ package struct VolumeSource: Sendable {
         let values: [String?] = [found.token, found.username, found.password, found.dockerConfig]
         let size: Int = values.reduce(0) { $0 + ($1?.utf8.count ?? 0) }
         guard size > 0 else {
-            let needed: String = isHub ? "token or HF_TOKEN" : ".dockerconfigjson, or username and password"
+            let needed: String = origin == .hub ? "token or HF_TOKEN" : ".dockerconfigjson, or username and password"
             throw RPCError(.invalidArgument, "nodePublishSecretRef: the Secret must contain \(needed)")
         }
         guard size <= maxSecretBytes else {

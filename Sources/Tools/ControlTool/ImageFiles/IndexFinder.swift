@@ -41,7 +41,7 @@ package struct IndexFinder: Sendable {
                 if await isChosen(found) { return found }
             }
         case .registry(let reference):
-            if reference.isHub { return nil }
+            if !reference.isInRegistry { return nil }
             var candidates: [IndexSearch.Repository] = [.ofImage(reference.withoutSelection)]
             if !repository.isEmpty {
                 do { candidates.insert(.ofIndexer(try Reference(repository)), at: 0) } catch {

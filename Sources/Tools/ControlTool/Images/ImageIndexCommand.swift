@@ -87,7 +87,7 @@ struct ImageIndexCommand: AsyncParsableCommand {
 
     func run() async throws {
         let target = try Reference(reference)
-        guard !target.isHub, target.selection == .all else {
+        guard target.isInRegistry, target.selection == .all else {
             throw ToolError("invalid_argument", "\(LazyIndexError.notPublished(target))", exit: .usage)
         }
         let platform = try self.platform.map { text throws(OCISpecError) in try Platform(text) } ?? .current

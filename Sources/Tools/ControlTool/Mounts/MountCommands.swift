@@ -132,7 +132,7 @@ struct MountCommand: AsyncParsableCommand {
     /// A model from the Hub always keeps its commit: resolving a branch may take a token, and none is available at boot.
     private func persist(_ reply: MountReply, at target: String) async throws {
         let named: Reference = try Reference(reference)
-        let followsTag: Bool = digest == nil && named.digest == nil && !named.isHub
+        let followsTag: Bool = digest == nil && named.digest == nil && named.isInRegistry
         let image: String =
             followsTag ? reference : reply.pinnedReference ?? "\(named.pinned(to: reply.manifestDigest))"
         // A model that has to be downloaded again can take longer than systemd's default of 90 s.
@@ -244,7 +244,7 @@ extension MountCommand {
         let names: [String] =
             Digest(reference) == nil
             ? [reference] : try await agent.images().images.first { $0.manifestDigest == manifest }?.references ?? []
-        guard let named = names.lazy.compactMap({ try? Reference($0) }).first, !named.isHub else { return false }
+        guard let named = names.lazy.compactMap({ try? Reference($0) }).first, named.isInRegistry else { return false }
         let client = RegistryClient(
             configuration: try common.settings().registryConfiguration(userAgent: "chunkctl/\(chunkdVersion)"))
         let found = try? await client.manifest(named.pinned(to: digest))

@@ -129,7 +129,7 @@ enum ImagesText {
 
     /// Shortens the commit and the digest of an `hf://` reference, which take 113 columns.
     static func abbreviated(_ text: String) -> String {
-        guard let reference: Reference = try? Reference(text), reference.isHub else { return text }
+        guard let reference: Reference = try? Reference(text), !reference.isInRegistry else { return text }
         var shown: String = text
         if let digest: Digest = reference.digest {
             let short: String = reference.tag == nil ? "@sha256:\(digest.hex.prefix(8))…" : ""

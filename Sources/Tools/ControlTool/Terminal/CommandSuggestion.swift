@@ -32,7 +32,7 @@ enum CommandSuggestion {
         let attached: String = String(own[index].dropFirst("--revision=".count))
         let revision: String = attached.isEmpty ? own.dropFirst(index + 1).first ?? "" : attached
         let references: [Reference] = own.compactMap { try? Reference($0) }
-        let model: Reference? = references.first(where: { $0.isHub })
+        let model: Reference? = references.first(where: { $0.originKind == .hub })
         let meant: Reference? = try? model?.at(.tag(revision))
         let example: String = meant?.description ?? "hf://ORG/MODEL@REVISION"
         return "there is no --revision; the revision is part of the reference: \(example)"

@@ -7,7 +7,7 @@ import RegistryClient
 enum ModelRequests {
     /// The caller's Hub token and endpoint. Nil for other references than `hf://`, so the token file is not even read.
     static func hub(for reference: String) throws -> HubOverrides? {
-        guard (try? Reference(reference))?.isHub == true else { return nil }
+        guard (try? Reference(reference))?.originKind == .hub else { return nil }
         let own: RequestCredentials = try RequestCredentials(environment: Environment.all)
         return HubOverrides(token: own.hubToken, endpoint: own.hubEndpoint)
     }
@@ -19,14 +19,14 @@ enum ModelRequests {
     ) async throws -> Reply {
         do { return try await call() } catch let error as ControlError {
             guard let reference = try? Reference(text) else { throw error }
-            if error.code == .invalidRequest, reference.isHub || reference.selection != .all,
+            if error.code == .invalidRequest, reference.originKind == .hub || reference.selection != .all,
                 await client.predatesModels()
             {
                 throw ControlError(
                     .unsupported, "this version of chunkd supports neither hf:// nor file selections",
                     hint: "upgrade and restart chunkd")
             }
-            if error.code == .unauthorized, reference.isHub, Environment.all["SUDO_USER"] != nil,
+            if error.code == .unauthorized, reference.originKind == .hub, Environment.all["SUDO_USER"] != nil,
                 try hub(for: text)?.token == nil
             {
                 throw ControlError(error.code, error.message, hint: "to keep your token: sudo --preserve-env=HF_TOKEN")
@@ -39,7 +39,7 @@ enum ModelRequests {
             }
             guard error.code == .notFound, isLocal, let images = try? await client.images().images else { throw error }
             let similar: [Reference] = images.flatMap(\.references).compactMap { try? Reference($0) }.filter {
-                $0.name == reference.name && ($0.isHub || $0.selection != reference.selection)
+                $0.name == reference.name && (!$0.isInRegistry || $0.selection != reference.selection)
             }
             guard !similar.isEmpty else { throw error }
             let names: String = similar.prefix(4).map { "'\($0)'" }.joined(separator: ", ")

@@ -57,7 +57,7 @@ package struct ConnectionOptions: ParsableArguments {
         let digest: Digest = found[0].manifestDigest
         // The Hub cannot be asked for a digest, and a branch may have moved.
         let references: [Reference] = found[0].references.compactMap { try? Reference($0) }
-        let atCommit: Reference? = references.first(where: { $0.isHub && HubRevision.isGitID($0.tag ?? "") })
+        let atCommit: Reference? = references.first(where: \.namesCommit)
         let chosen: Reference = try atCommit ?? Reference(name)
         return chosen.pinned(to: digest).description
     }

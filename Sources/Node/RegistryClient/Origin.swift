@@ -1,0 +1,73 @@
+import ChunkCore
+import HTTPTransfer
+import OCISpec
+
+/// A kind of service that has images or models. `client` knows for whom a request is made.
+package protocol Origin: Sendable {
+    /// The verified manifest or index. Getting it shows that the requester has access.
+    func manifest(_ reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> FetchedManifest
+    func size(of blob: Digest, in reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> UInt64
+    func read(_ request: RangeRequest, _ client: RegistryClient) async throws(RegistryError) -> RangeResult
+    /// Learns from a stored manifest where its files are, if the origin cannot be asked for a digest.
+    func restoreRecords(from list: FileList, of reference: Reference, _ client: RegistryClient) async
+    /// What requests for a repository are waiting for, if that can take minutes.
+    func delay(of reference: Reference, _ client: RegistryClient) -> OriginDelay?
+    /// The time that a read may spend on rate limits, beyond the ordinary retries.
+    var rateLimitTime: Duration { get }
+}
+
+extension Origin {
+    package var rateLimitTime: Duration { .zero }
+}
+
+package enum OriginDelay: Sendable {
+    case rateLimit
+}
+
+/// One call of `RegistryClient.blobRange`, which explains the options.
+package struct RangeRequest: Sendable {
+    package let blob: Digest
+    package let reference: Reference
+    let progress: RangeProgress
+    let totalSize: UInt64?
+    let priority: TransferPriority
+    let control: TransferControl?
+    package let bypassesCaches: Bool
+    let waitsForCache: Bool
+}
+
+extension RegistryClient {
+    func origin(_ reference: Reference) -> any Origin {
+        switch reference.originKind {
+        case .registry: RegistryOrigin()
+        case .hub: HubOrigin()
+        }
+    }
+
+    package func delay(of reference: Reference) -> OriginDelay? { origin(reference).delay(of: reference, self) }
+
+    /// Restores missing records of a model from its stored manifest.
+    package func restoreRecords(from manifest: [UInt8], of reference: Reference) async {
+        guard !reference.isInRegistry, let list = try? FileList(manifest: manifest) else { return }
+        await origin(reference).restoreRecords(from: list, of: reference, self)
+    }
+}
+
+/// An OCI registry and its mirrors.
+private struct RegistryOrigin: Origin {
+    func manifest(_ reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> FetchedManifest {
+        try await client.registryManifest(reference)
+    }
+
+    func size(of blob: Digest, in reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> UInt64
+    {
+        try await client.registryBlobSize(blob, of: reference)
+    }
+
+    func read(_ request: RangeRequest, _ client: RegistryClient) async throws(RegistryError) -> RangeResult {
+        try await (client.exclusiveClient(for: request.reference) ?? client).registryRange(request)
+    }
+
+    func restoreRecords(from list: FileList, of reference: Reference, _ client: RegistryClient) async {}
+    func delay(of reference: Reference, _ client: RegistryClient) -> OriginDelay? { nil }
+}
