@@ -181,6 +181,12 @@ let package = Package(
         ours(
             "RegistryClient",
             ["ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
+        ours(
+            "Buckets",
+            [
+                "CIsal", "COpenSSL", "ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
+                "RegistryClient", logging,
+            ]),
         ours("Settings", ["ChunkCore", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
         ours("Telemetry", ["ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
         ours(
@@ -292,16 +298,19 @@ let package = Package(
         ours(
             "Indexer",
             [
-                "AgentTelemetry", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing", "Issuer",
+                "AgentTelemetry", "Buckets", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing",
+                "Issuer",
                 "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry",
                 logging,
             ]),
         ours(
             "Agent",
             [
-                "AgentTelemetry", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "ControlAPI",
+                "AgentTelemetry", "Buckets", "Catalogue", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency",
+                "ControlAPI",
                 "Downloads", "Eviction", "FetchScheduling", "Fetching", "HTTPServing", "HTTPTransfer", "ImageState",
-                "Images", "Indexer", "Issuer", "LayerPulls", "LazyIndex", "LinuxSystem", "Mirror", "OCISpec", "PKI",
+                "Images", "Indexer", "Integrity", "Issuer", "LayerPulls", "LazyIndex", "LinuxSystem", "Mirror",
+                "OCISpec", "PKI",
                 "PeerNetwork", "RegistryClient", "Settings", "Telemetry", argumentParser, logging, nioCore,
             ]),
 
@@ -336,7 +345,7 @@ let package = Package(
         ours(
             "ControlTool",
             [
-                "CLinux", "CWebPage", "ChunkCore", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
+                "Buckets", "CLinux", "CWebPage", "ChunkCore", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
                 "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "ReadInterception", "RegistryClient",
                 "Settings", "TOMLReading", "Zstandard", argumentParser, nioCore,
@@ -406,6 +415,12 @@ let package = Package(
                 "HTTPTransfer", "Images", "Indexer", "Integrity", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork",
                 "PeerTestSupport", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
+        tests(
+            "BucketsTests",
+            [
+                "Buckets", "ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
+                "RegistryClient", "TestSupport",
+            ]),
         tests("CatalogueTests", ["Catalogue", "ChunkCore", "LinuxSystem", grdb]),
         tests(
             "ChartProgramsTests",
@@ -467,7 +482,8 @@ let package = Package(
         .testTarget(
             name: "FuzzTests",
             dependencies: [
-                "AgentTelemetry", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "Containerd", "ControlTool",
+                "AgentTelemetry", "Buckets", "ChartPrograms", "ChunkCore", "Cluster", "Concurrency", "Containerd",
+                "ControlTool",
                 "Deflate", "Fetching", "ImageState", "RetentionPlan",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",

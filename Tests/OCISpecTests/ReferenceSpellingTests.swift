@@ -13,7 +13,7 @@ import Testing
     }
 
     @Test(arguments: [
-        ("https://r.example/a:1", "write 'r.example/a:1'"), ("s3://bucket/model", "or 'oras push'"),
+        ("https://r.example/a:1", "write 'r.example/a:1'"), ("gs://bucket/model", "https://storage.googleapis.com"),
         ("ollama://llama3", "registry.ollama.ai/library/MODEL:TAG"),
         ("nginx:1", "(for Docker Hub: docker.io/library/nginx:1)"),
         ("team/app", "(for Docker Hub: docker.io/team/app) (for a model on Hugging Face: hf://team/app)"),

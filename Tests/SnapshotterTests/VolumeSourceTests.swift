@@ -26,6 +26,28 @@ import Testing
         #expect(sent.selection.exclude == ["x&layout=other"] && sent.selection.layout == .hubCache)
     }
 
+    @Test("a bucket gets only S3 keys, and the pod's token only for a role")
+    func buckets() throws {
+        let bucket = [
+            "reference": "s3://bucket/model", "region": "eu-west-1",
+            "csi.storage.k8s.io/serviceAccount.tokens":
+                #"{"sts.amazonaws.com":{"token":"jwt","expirationTimestamp":"t"}}"#,
+        ]
+        let keys = ["AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "key"]
+        let sent = try VolumeSource(
+            attributes: bucket, secret: keys.merging(["AWS_REGION": "x", "token": "hub"]) { $1 })
+        #expect(
+            sent.credentials?.s3 == keys.merging(["AWS_REGION": "eu-west-1"]) { $1 } && sent.credentials?.token == nil)
+        var role = bucket.merging(["roleArn": "arn"]) { $1 }
+        #expect(try VolumeSource(attributes: role, secret: [:]).credentials?.s3?["AWS_WEB_IDENTITY_TOKEN"] == "jwt")
+        role["csi.storage.k8s.io/serviceAccount.tokens"] = nil
+        let error = #expect(throws: RPCError.self) { try VolumeSource(attributes: role, secret: [:]) }
+        #expect(error?.message.contains("s3.serviceAccountTokens") == true)
+        #expect(try refusal(bucket, ["token": "hub"]).contains("AWS_ACCESS_KEY_ID"))
+        #expect(
+            try refusal(model.merging(["endpoint": "https://hub.test"]) { $1 }).contains("needs an s3:// reference"))
+    }
+
     @Test("a pod cannot name a host path, a cached image or a Hub endpoint")
     func references() throws {
         for text in [

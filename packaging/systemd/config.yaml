@@ -35,7 +35,7 @@
 # credentials:
 #   # Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete.
 #   fromPulls: off
-#   # Where to keep a volume's Secret or chunkctl's Hub token, for lazy reads and repairs while the node has an image of that repository.
+#   # Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads and repairs while the node has an image of that repository.
 #   fromRequests: disk
 #   # The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none.
 #   providerConfig: ""
@@ -49,6 +49,10 @@
 #   tokenFile: ""
 #   # Address at which the node's own programs and pods can download from the Hub through the cluster, as `HF_ENDPOINT`.
 #   listen: off
+
+# s3:
+#   # The stores that volumes and the indexer may use for `s3://` references. The first is the default. `https://s3.amazonaws.com` stands for all regions of AWS, and `https://*.HOST` for a store that needs the bucket in the host name.
+#   endpoints: [https://s3.amazonaws.com]
 
 # proxy:
 #   # Proxy for plain HTTP. Empty: the variable HTTP_PROXY.
@@ -187,6 +191,8 @@
 #   certFile: ""
 #   # PEM key of `indexer.certFile`.
 #   keyFile: ""
+#   # CAs of the indexers whose digests of S3 objects the agent trusts. Set it only if chunkgate's `--indexers` names another file than its default. Empty: that default.
+#   caFile: ""
 #   # `registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials.
 #   store: registry
 #   # For the indexer itself: maximum size of its indexes with `indexer.store: cluster`. The least recently used are removed first.

@@ -48,6 +48,8 @@ package struct Paths: Equatable, Sendable {
     package var standby: String { directory + "/standby" }
     /// What the agent's container mounts.
     package var shared: String { directory + "/node" }
+    /// A copy of `indexers`, for the digests of objects in buckets, which the agent verifies itself.
+    package var sharedIndexers: String { shared + "/indexers.pem" }
     package var inlineHosts: String { shared + "/inline.d" }
 
     package static func unit(_ name: String) -> String { "\(units)/\(name)" }

@@ -2,8 +2,15 @@
 package enum OriginKind: Sendable {
     case registry
     case hub
+    case bucket
 
-    package init(registry: String) { self = registry == Reference.hubRegistry ? .hub : .registry }
+    package init(registry: String) {
+        switch registry {
+        case Reference.hubRegistry: self = .hub
+        case Reference.bucketRegistry: self = .bucket
+        default: self = .registry
+        }
+    }
 }
 
 extension Reference {

@@ -1,7 +1,8 @@
 import ChunkCore
 
-/// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`, or of a model on the Hugging Face
-/// Hub: `hf://ORG/MODEL[@REVISION][@sha256:…]`. A selection of files may follow either.
+/// The name of an image in a registry: `HOST[:PORT]/REPOSITORY[:TAG][@sha256:…]`, of a model on the Hugging Face
+/// Hub: `hf://ORG/MODEL[@REVISION][@sha256:…]`, or of objects in a bucket: `s3://BUCKET[/PREFIX][@sha256:…]`. A selection
+/// of files may follow each.
 ///
 /// The grammar is that of distribution/reference (`reference.go`, `regexp.go`), with one difference: the registry is
 /// never guessed. A reference without a registry host is an error that says so, unless it has skopeo's `docker://`, after
@@ -19,6 +20,8 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
 
     /// Stands for the Hub, whose address is configured. No registry can have this name.
     package static let hubRegistry: String = "hf"
+    /// The same for all S3 endpoints.
+    package static let bucketRegistry: String = "s3"
     /// The revision that is used when none is given.
     package static let defaultRevision: String = "main"
 
@@ -60,6 +63,10 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         (registry, repository, tag, digest) = (Self.hubRegistry, name.repository, name.revision, name.digest)
     }
 
+    private init(_ name: BucketName) {
+        (registry, repository, tag, digest) = (Self.bucketRegistry, name.repository, nil, name.digest)
+    }
+
     private init(withoutSelection bytes: [UInt8]) throws(OCISpecError) {
         let string: String = String(decoding: bytes, as: UTF8.self)
         let quoted = OCISpecError.quote(string)
@@ -71,6 +78,10 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         }
         if bytes.starts(with: HubName.scheme.utf8) {
             self.init(try HubName(bytes.dropFirst(HubName.scheme.utf8.count)))
+            return
+        }
+        if bytes.starts(with: BucketName.scheme.utf8) {
+            self.init(try BucketName(bytes.dropFirst(BucketName.scheme.utf8.count)))
             return
         }
         var rest = try Self.withoutScheme(bytes)
@@ -127,15 +138,11 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
     }
 
     /// For the schemes that other tools have for models.
-    private static let advice: [String: String] = {
-        let bucket: String =
-            "chunkd cannot mount files from a bucket, since no digests verify them: push the directory to a registry "
-            + "with 'chunkctl image build' or 'oras push'"
-        return [
-            "s3": bucket, "gs": bucket,
-            "ollama": "an Ollama model is an OCI artifact: write registry.ollama.ai/library/MODEL:TAG",
-        ]
-    }()
+    private static let advice: [String: String] = [
+        "S3": "write s3://BUCKET/PREFIX", "s3a": "write s3://BUCKET/PREFIX",
+        "gs": "write s3://BUCKET/PREFIX, and use HMAC keys with the endpoint https://storage.googleapis.com",
+        "ollama": "an Ollama model is an OCI artifact: write registry.ollama.ai/library/MODEL:TAG",
+    ]
 
     /// Makes a reference of its parts, each checked against the grammar.
     package init(registry: String, repository: String, tag: String? = nil, digest: Digest? = nil) throws(OCISpecError) {
@@ -231,17 +238,19 @@ package struct Reference: Hashable, Sendable, CustomStringConvertible {
         switch target {
         case .digest(let digest): return byDigest(digest)
         case .tag(let tag):
+            guard originKind != .bucket else { throw OCISpecError(.invalidReference, "a bucket has no tags") }
             if !isInRegistry { return try Reference("\(name)@\(PercentEncoding.encode(tag))") }
             return try Reference(registry: registry, repository: repository, tag: tag)
         }
     }
 
-    /// `HOST[:PORT]/REPOSITORY` or `hf://ORG/MODEL`.
+    /// `HOST[:PORT]/REPOSITORY`, `hf://ORG/MODEL` or `s3://BUCKET/PREFIX`.
     package var name: String { registry + (isInRegistry ? "/" : "://") + repository }
 
     /// The text with the default tag or revision, unless there is a digest.
     package var canonical: String {
-        digest == nil ? Reference(unchecked: self, tag: target.description, digest: nil).description : description
+        guard digest == nil, originKind != .bucket else { return description }
+        return Reference(unchecked: self, tag: target.description, digest: nil).description
     }
 
     package var description: String {

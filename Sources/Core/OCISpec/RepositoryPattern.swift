@@ -100,8 +100,8 @@ package struct RepositoryPattern: Hashable, Sendable {
         let isTree: Bool
 
         init(_ pattern: some StringProtocol) {
-            var text = pattern.lowercased()
-            if text.hasPrefix(HubName.scheme) {
+            var text = pattern.hasPrefix(BucketName.scheme) ? String(pattern) : pattern.lowercased()
+            if text.hasPrefix(HubName.scheme) || text.hasPrefix(BucketName.scheme) {
                 let name: Substring = text.prefix { $0 != "@" && $0 != "?" }
                 (isTree, pathWithoutRegistry) = (name.hasSuffix("/"), nil)
                 full = String(name.dropLast(isTree ? 1 : 0))

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Buckets
 import Catalogue
 import ChartPrograms
 import ChunkCore
@@ -57,6 +58,7 @@ package final class AgentRuntime: Sendable {
     let gate: GateClient
     private let fetchQueue = FetchEventQueue()
     let registry: RegistryClient
+    private let buckets: BucketOrigin
     private let decoders: DecodePool
     let disk: WorkQueue
     private let logger: Logger
@@ -131,6 +133,8 @@ package final class AgentRuntime: Sendable {
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
         let indexer: IndexerClient? = settings.indexer.store == .cluster ? indexerHTTP.map { IndexerClient($0) } : nil
+        buckets = .forAgent(settings, indexer: indexerHTTP, work: layerWork, fetchQueue: fetchQueue, logger: logger)
+        registry.use(buckets: buckets)
         let pod = PodEnvironment()
         InstallerMetric.declare(in: metrics.registry, pod: pod)
         services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
@@ -342,6 +346,7 @@ package final class AgentRuntime: Sendable {
             containerdBlobs?.maintain()
             await images.maintain()
             await forgetUnneededCredentials()
+            await buckets.maintain { await images.sync.allRepositories() }
             guard .now >= nextTrim else { continue }
             await images.dependencies.disk.run { Heap.trim() }
             nextTrim = .now + Self.trimInterval

@@ -7,7 +7,10 @@ import Settings
 /// "The standby agent". They include secrets, so they stay in the run directory, off the disk. Calls block.
 struct StandbySettings: Codable, Equatable {
     private static let maxBytes: Int = 8 << 20
-    private static let pathVariables: [String] = ["SSL_CERT_FILE", "HF_TOKEN_PATH"]
+    private static let pathVariables: [String] = [
+        "SSL_CERT_FILE", "HF_TOKEN_PATH", "AWS_CONFIG_FILE", "AWS_SHARED_CREDENTIALS_FILE",
+        "AWS_WEB_IDENTITY_TOKEN_FILE",
+    ]
 
     private(set) var variables: [String: String] = [:]
     private var files: [String: Data] = [:]
@@ -16,7 +19,7 @@ struct StandbySettings: Codable, Equatable {
 
     init(_ settings: AgentSettings, environment: [String: String]) {
         variables = environment.filter { name, _ in
-            ["CHUNKD_", "HF_", "HUGGING_FACE_", "SSL_CERT_FILE"].contains(where: name.hasPrefix)
+            ["CHUNKD_", "HF_", "HUGGING_FACE_", "AWS_", "S3_", "SSL_CERT_FILE"].contains(where: name.hasPrefix)
                 || name.uppercased().hasSuffix("_PROXY")
         }
         let paths: [String] = Self.paths(in: settings).map { settings[keyPath: $0] }

@@ -13,11 +13,15 @@ package struct MountRequest: Codable, Equatable, Sendable {
     package var pinnedDigest: Digest?
     /// Replaces the node's Hub token or endpoint for an `hf://` reference.
     package var hub: HubOverrides?
+    /// For an `s3://` reference: the caller's credentials, region and endpoint, by the names of AWS's variables.
+    package var s3: [String: String]?
 
-    package init(reference: String, pinnedDigest: Digest? = nil, hub: HubOverrides? = nil) {
+    package init(reference: String, pinnedDigest: Digest? = nil, hub: HubOverrides? = nil, s3: [String: String]? = nil)
+    {
         self.reference = reference
         self.pinnedDigest = pinnedDigest
         self.hub = hub
+        self.s3 = s3
     }
 }
 
@@ -48,6 +52,8 @@ package struct MountReply: Codable, Equatable, Sendable {
     package var pinnedReference: String?
     /// For a model: the include patterns that select no file. Nil if there are none.
     package var unmatchedPatterns: [String]?
+    /// The origin's error, if it was unavailable and this is the reference's last known image.
+    package var originError: String?
 
     package init(
         reference: String, manifestDigest: Digest, mountPath: String, bootstrapBytes: UInt64, rawBytes: UInt64,

@@ -4,6 +4,7 @@ import ChunkCore
 package struct DownloadStatus: Codable, Equatable, Sendable {
     /// As it was requested.
     package var reference: String
+    /// While a bucket's objects are first read, they have no manifest, and this is a hash of their listing.
     package var manifestDigest: Digest
     package var doneBytes: UInt64 = 0
     package var totalBytes: UInt64 = 0

@@ -32,12 +32,15 @@ package struct RetainRequest: Codable, Equatable, Sendable {
     package var reference: String
     /// Replaces the node's Hub token or endpoint for the download. Holders use their own.
     package var hub: HubOverrides?
+    /// For an `s3://` reference: the caller's credentials, region and endpoint, by the names of AWS's variables.
+    package var s3: [String: String]?
     /// Whether to return only when the image is indexed and has all its copies.
     package var wait: Bool?
 
-    package init(reference: String, hub: HubOverrides? = nil, wait: Bool? = nil) {
+    package init(reference: String, hub: HubOverrides? = nil, s3: [String: String]? = nil, wait: Bool? = nil) {
         self.reference = reference
         self.hub = hub
+        self.s3 = s3
         self.wait = wait
     }
 }

@@ -1,6 +1,6 @@
 /// `POST /v1/volumes`: mounts a model, an artifact or an image only if exactly these credentials can fetch it now.
 package struct VolumeRequest: Codable, Hashable, Sendable {
-    /// An OCI or `hf://` reference, with any file selection. A digest alone is rejected.
+    /// An OCI, `hf://` or `s3://` reference, with any file selection. A digest alone is rejected.
     package var reference: String
     /// Nil for anonymous access. The node's credentials never prove access.
     package var credentials: VolumeCredentials?
@@ -26,6 +26,8 @@ package struct VolumeCredentials: Codable, Hashable, Sendable, CustomStringConve
     package var password: String?
     /// The text of a `.dockerconfigjson`. Its credential helpers are never run.
     package var dockerConfig: String?
+    /// For an `s3://` reference: credentials, region and endpoint, by the names of AWS's variables.
+    package var s3: [String: String]?
 
     package init(token: String? = nil, username: String? = nil, password: String? = nil, dockerConfig: String? = nil) {
         self.token = token

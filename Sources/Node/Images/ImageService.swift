@@ -94,7 +94,7 @@ package final class ImageService: Sendable {
             dependencies: dependencies, loader: loader, indexes: indexes, puller: puller, space: space, peers: peers,
             spools: spools, offers: offers, table: table, earlier: earlier,
             access: access.stored)
-        (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls))
+        (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls, registry: dependencies.registry))
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: dependencies.content, disk: dependencies.disk),
             scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Buckets
 import ChunkCore
 import Cluster
 import Concurrency
@@ -20,7 +21,7 @@ package final class IndexerRuntime: Sendable {
     /// The parts that depend on `indexer.store`.
     private enum Mode {
         case registry(RegistryClient, IndexMaker, IndexerServer)
-        case cluster(ClusterIndexerServer)
+        case cluster(RegistryClient, ClusterIndexerServer)
     }
 
     /// How often the certificate's files are looked at.
@@ -77,8 +78,23 @@ package final class IndexerRuntime: Sendable {
                 ClusterIndexer.Dependencies(
                     signer: signer, disk: disk, work: work, metrics: metrics, hashing: settings.gate.hashing,
                     report: { Self.log($0, to: logger) }))
-            mode = .cluster(ClusterIndexerServer(indexer: indexer))
+            let client = RegistryClient(configuration: registries, observer: metrics.observe)
+            let objects = ObjectIndexer(
+                allowed: settings.s3.endpoints, client: client, Self.objectStore(indexer, work: work, logger: logger))
+            mode = .cluster(client, ClusterIndexerServer(indexer: indexer, objects: objects))
         }
+    }
+
+    private static func objectStore(_ indexer: ClusterIndexer, work: WorkQueue, logger: Logger)
+        -> ObjectIndexer.Dependencies
+    {
+        ObjectIndexer.Dependencies(
+            work: work, find: { await indexer.statements(about: $0) },
+            store: { try await indexer.store(statement: $0) },
+            report: { object, failure in
+                guard let failure else { return logger.info("object read", metadata: ["object": "\(object)"]) }
+                logger.error("cannot read an object", metadata: ["object": "\(object)", "error": "\(failure)"])
+            })
     }
 
     /// Reads the signer at each call. Each new key is logged, so that an operator can distrust it when it is gone.
@@ -116,7 +132,7 @@ package final class IndexerRuntime: Sendable {
         let handler: any PeerRequestHandler =
             switch mode {
             case .registry(_, _, let requests): requests
-            case .cluster(let server): server
+            case .cluster(_, let server): server
             }
         let server = try await PeerServer.start(
             host: listen.host, port: listen.port, group: EventLoops.peers, store: store, handler: handler)
@@ -154,7 +170,9 @@ package final class IndexerRuntime: Sendable {
         logger.info("stopping")
         await server.drain(grace: .zero)
         await telemetry?.stop()
-        if case .registry(let registry, _, _) = mode { await registry.shutDown() }
+        switch mode {
+        case .registry(let registry, _, _), .cluster(let registry, _): await registry.shutDown()
+        }
         work.stop()
         disk.stop()
     }

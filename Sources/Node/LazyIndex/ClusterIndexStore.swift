@@ -118,6 +118,26 @@ struct ClusterIndexStore: Sendable {
         return nil
     }
 
+    /// Signs and stores the digest of an object in a bucket.
+    mutating func add(statement: LayerAttestation, signer: IndexMaker.Signer) throws -> LayerAttestation {
+        guard let signed: LayerAttestation = statement.signed(by: signer.certificate, key: signer.key) else {
+            throw LazyIndexError.cannotSign
+        }
+        try cache.write(signed.encoded(), as: Self.name(ofObject: statement.diffID))
+        return signed
+    }
+
+    /// Nil if there is none. One with another certificate is signed again, unless it is damaged.
+    mutating func statement(about object: Digest, signer: IndexMaker.Signer) throws -> LayerAttestation? {
+        guard let bytes = cache.contents(of: Self.name(ofObject: object), limit: LayerAttestation.maxBytes),
+            let stored = LayerAttestation(decoding: bytes), stored.diffID == object
+        else { return nil }
+        if stored.certificate == signer.certificate { return stored }
+        return stored.claimedSigner == nil ? nil : try add(statement: stored, signer: signer)
+    }
+
+    private static func name(ofObject object: Digest) -> Digest { SHA256.hash(Array("object \(object)".utf8)) }
+
     private static func name(ofImage image: Digest) -> Digest { SHA256.hash(Array("image \(image)".utf8)) }
 
     private mutating func links(of image: Digest) -> [Link] { read(Self.name(ofImage: image)) ?? [] }

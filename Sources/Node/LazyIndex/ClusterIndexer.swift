@@ -8,8 +8,8 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The cluster store". It
-/// never opens a connection. Thread-safe.
+/// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The cluster store".
+/// It never opens a connection. Thread-safe.
 package final class ClusterIndexer: Sendable {
     package enum Event: Equatable, Sendable {
         /// All layers of an image are indexed.
@@ -159,6 +159,28 @@ package final class ClusterIndexer: Sendable {
                 try receive(body, of: layer, at: offset, from: peer, &state)
             }
             return []
+        }
+    }
+
+    // MARK: - Objects in buckets
+
+    package func store(statement: LayerAttestation) async throws {
+        try await dependencies.disk.run { [self] in
+            let signer: IndexMaker.Signer = try dependencies.signer()
+            _ = try state.withLock { try $0.store.add(statement: statement, signer: signer) }
+        }
+    }
+
+    package func statements(about objects: [Digest]) async -> [LayerAttestation?] {
+        await dependencies.disk.run { [self] in
+            let signer: IndexMaker.Signer? = objects.isEmpty ? nil : try? dependencies.signer()
+            return objects.map { object in
+                tolerating("cannot renew an attestation") {
+                    try signer.flatMap { key in
+                        try state.withLock { try $0.store.statement(about: object, signer: key) }
+                    }
+                }
+            }
         }
     }
 

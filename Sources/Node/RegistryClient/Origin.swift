@@ -1,5 +1,6 @@
 import ChunkCore
 import HTTPTransfer
+import LinuxSystem
 import OCISpec
 
 /// A kind of service that has images or models. `client` knows for whom a request is made.
@@ -14,14 +15,36 @@ package protocol Origin: Sendable {
     func delay(of reference: Reference, _ client: RegistryClient) -> OriginDelay?
     /// The time that a read may spend on rate limits, beyond the ordinary retries.
     var rateLimitTime: Duration { get }
+    /// Frees the disk space of copies that can be downloaded again. False if there are none.
+    func dropTemporaryCopies() -> Bool
+    var pendingDownloads: [PendingDownload] { get }
 }
 
 extension Origin {
     package var rateLimitTime: Duration { .zero }
+    package func dropTemporaryCopies() -> Bool { false }
+    package var pendingDownloads: [PendingDownload] { [] }
 }
 
 package enum OriginDelay: Sendable {
     case rateLimit
+    /// Files are being read to learn their digests.
+    case download(PendingDownload)
+}
+
+/// A read of a model's files before it has a manifest.
+package struct PendingDownload: Sendable {
+    package let repository: String
+    /// Stands for the files.
+    package let id: Digest
+    package let totalBytes: UInt64
+    package var doneBytes: UInt64 = 0
+    /// False while the node waits for the indexer's read.
+    package var isOwn: Bool = false
+
+    package init(repository: String, id: Digest, totalBytes: UInt64) {
+        (self.repository, self.id, self.totalBytes) = (repository, id, totalBytes)
+    }
 }
 
 /// One call of `RegistryClient.blobRange`, which explains the options.
@@ -41,8 +64,14 @@ extension RegistryClient {
         switch reference.originKind {
         case .registry: RegistryOrigin()
         case .hub: HubOrigin()
+        // A registry's endpoint for such a reference is an error that says so.
+        case .bucket: buckets.withLock { $0 } ?? RegistryOrigin()
         }
     }
+
+    package var pendingDownloads: [PendingDownload] { buckets.withLock { $0 }?.pendingDownloads ?? [] }
+
+    package func use(buckets origin: any Origin) { buckets.withLock { $0 = origin } }
 
     package func delay(of reference: Reference) -> OriginDelay? { origin(reference).delay(of: reference, self) }
 

@@ -192,6 +192,8 @@ package struct AgentSettings: Equatable, Sendable {
         /// The identity with which it signs, in PEM.
         package var certFile = ""
         package var keyFile = ""
+        /// The CAs of trusted indexers; empty for the gate's usual file.
+        package var caFile = ""
         package var store: IndexStore = .registry
         /// Limit of the indexer's own cache of indexes.
         package var cacheBytes: UInt64 = 0
@@ -228,6 +230,11 @@ package struct AgentSettings: Equatable, Sendable {
         /// Nil unless the node serves the Hub's clients.
         package var listen: ListenAddress?
         var environment: HubEnvironment = HubEnvironment([:])
+    }
+
+    package struct Buckets: Equatable, Sendable {
+        /// The stores that pods and the indexer may use. The first is the default.
+        package var endpoints: [BucketEndpoint] = []
     }
 
     /// Registry credentials that come from the kubelet.
@@ -269,6 +276,7 @@ package struct AgentSettings: Equatable, Sendable {
     package var hostsDirectory: String = ""
     package var credentials: Credentials = Credentials()
     package var hub: Hub = Hub()
+    package var s3: Buckets = Buckets()
     package var proxy = Proxy()
     package var hydrate = Hydrate()
     package var trace = Trace()

@@ -132,6 +132,15 @@ extension Setting {
         }
     }
 
+    static func bucketEndpoints(_ key: String, _ field: any Field<[BucketEndpoint]>, _ doc: String) -> Setting {
+        Setting(key: key, form: listForm, defaultText: BucketEndpoint.aws, doc: doc, isSame: same(field)) {
+            text, settings in
+            let words: [Substring] = text.split { $0 == "," || $0 == " " }
+            settings[keyPath: field] = words.compactMap { BucketEndpoint(String($0)) }
+            return settings[keyPath: field].count == words.count ? nil : "a list of " + BucketEndpoint.form
+        }
+    }
+
     /// The URL of a proxy; empty by default.
     static func proxy(_ key: String, _ field: any Field<String>, _ doc: String) -> Setting {
         Setting(key: key, form: "URL", defaultText: "", doc: doc, isSame: same(field)) { text, settings in

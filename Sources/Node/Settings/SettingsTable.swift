@@ -33,7 +33,7 @@ package enum SettingsTable {
         ),
         .choice(
             "credentials.fromRequests", \.credentials.fromRequests, .disk,
-            "Where to keep a volume's Secret or chunkctl's Hub token, for lazy reads and repairs while the node has an image of that repository."
+            "Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads and repairs while the node has an image of that repository."
         ),
         .path(
             "credentials.providerConfig", \.credentials.providerConfig, "",
@@ -52,6 +52,10 @@ package enum SettingsTable {
         .address(
             "hub.listen", \.hub.listen, "off",
             "Address at which the node's own programs and pods can download from the Hub through the cluster, as `HF_ENDPOINT`."
+        ),
+        .bucketEndpoints(
+            "s3.endpoints", \.s3.endpoints,
+            "The stores that volumes and the indexer may use for `s3://` references. The first is the default. `https://s3.amazonaws.com` stands for all regions of AWS, and `https://*.HOST` for a store that needs the bucket in the host name."
         ),
         .proxy("proxy.http", \.proxy.http, "Proxy for plain HTTP. Empty: the variable HTTP_PROXY.").reloaded(),
         .proxy("proxy.https", \.proxy.https, "Proxy for HTTPS. Empty: the variable HTTPS_PROXY.").reloaded(),
@@ -249,6 +253,10 @@ package enum SettingsTable {
             "indexer.certFile", \.indexer.certFile, "",
             "For the indexer itself: PEM certificate that it signs with, `spiffe://TRUST-DOMAIN/chunkd/indexer/NAME`."),
         .path("indexer.keyFile", \.indexer.keyFile, "", "PEM key of `indexer.certFile`."),
+        .path(
+            "indexer.caFile", \.indexer.caFile, "",
+            "CAs of the indexers whose digests of S3 objects the agent trusts. Set it only if chunkgate's `--indexers` names another file than its default. Empty: that default."
+        ),
         .choice(
             "indexer.store", \.indexer.store, .registry,
             "`registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials."

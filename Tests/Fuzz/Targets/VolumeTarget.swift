@@ -12,6 +12,11 @@ import Snapshotter
     }
     guard let source = try? VolumeSource(attributes: attributes, secret: secret) else { return }
     require((try? Reference(source.reference.description)) == source.reference, "the agent reads another reference")
+    guard source.reference.originKind != .bucket else {
+        let others = source.credentials.flatMap { $0.token ?? $0.dockerConfig ?? $0.password }
+        require(source.credentials != nil || secret.isEmpty || attributes.count > 1, "a Secret is ignored")
+        return require(others == nil, "credentials go to the wrong origin")
+    }
     require((source.credentials == nil) == secret.isEmpty, "a Secret is ignored")
     guard let credentials = source.credentials else { return }
     let forRegistry = credentials.dockerConfig ?? credentials.password

@@ -122,7 +122,7 @@ package struct FileSelection: Hashable, Sendable {
     }
 
     /// Throws unless at least one of a model's paths is selected.
-    func check(_ paths: [String]) throws(OCISpecError) {
+    package func check(_ paths: [String]) throws(OCISpecError) {
         guard !paths.isEmpty else { throw OCISpecError(.noMatchingFile, "it has no files") }
         guard paths.reduce(0, { $0 + $1.utf8.count }) * suffix.utf8.count <= Self.maxSteps else {
             throw OCISpecError(.limitExceeded, "too many patterns for \(paths.count) files: use fewer or shorter ones")

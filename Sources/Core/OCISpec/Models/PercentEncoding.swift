@@ -1,9 +1,9 @@
 import ChunkCore
 
 /// Percent-encoding (RFC 3986 section 2.1).
-enum PercentEncoding {
+package enum PercentEncoding {
     /// Encodes everything but unreserved characters and those of `kept`.
-    static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
+    package static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
         let digits: [UInt8] = Array("0123456789ABCDEF".utf8)
         var out: [UInt8] = []
         for unit in text.utf8 {
@@ -17,7 +17,7 @@ enum PercentEncoding {
     }
 
     /// Nil for an incomplete escape, or if the result is not UTF-8.
-    static func decode(_ bytes: ArraySlice<UInt8>) -> String? {
+    package static func decode(_ bytes: ArraySlice<UInt8>) -> String? {
         var rest: ArraySlice<UInt8> = bytes
         var out: [UInt8] = []
         while var unit = rest.popFirst() {

@@ -206,7 +206,8 @@ package final class AgentService: ControlService {
     }
     package func doctor() async throws -> DoctorReply {
         async let remote = services.checks() + RetentionSpaceCheck.checks(of: status.images)
-        async let hub: [DoctorCheck] = HubDoctor(images: status.images).checks()
+        async let hub: [DoctorCheck] =
+            HubDoctor(images: status.images).checks() + BucketDoctor(images: status.images).checks()
         // chunkctl shows the checks of a mirror-only node's relay.
         let installer: [DoctorCheck] = node.gate.isAbsent ? [] : status.pod.installation.map { [$0.check] } ?? []
         let reach: [DoctorCheck] = node.gate.isAbsent ? MirrorReach.checks(of: node.metrics.hosts) + tagChecks : []

@@ -24,7 +24,10 @@ struct Heartbeat: Sendable {
         report.retryReason = reference.flatMap { images.stalls.error(of: $0.name) }
         switch reference.flatMap(images.dependencies.registry.delay) {
         case .rateLimit?: report.phase = "rateLimit"
-        case nil: break
+        case .download(let download)? where report.phase == "resolve":
+            report.phase = download.isOwn ? "pull" : "digests"
+            (report.doneBytes, report.totalBytes) = (download.doneBytes, download.totalBytes)
+        case .download?, nil: break
         }
         progress(report)
     }

@@ -70,8 +70,11 @@ final class Mounter: Sendable {
 
     /// A pinned model that is on the node needs no Hub. That lets /etc/fstab, which has no token, mount a gated one.
     private func requester(of request: MountRequest) async -> Requester? {
-        guard let requester = Requester.administrator(request.hub, for: request.reference) else { return nil }
-        guard request.hub?.token == nil, let reference = try? Reference(request.reference), reference.digest != nil
+        guard let requester = Requester.administrator(request.hub, s3: request.s3, for: request.reference) else {
+            return nil
+        }
+        guard request.hub?.token == nil, request.s3 == nil, let reference = try? Reference(request.reference),
+            reference.digest != nil
         else { return requester }
         return await images.resolver.lastKnownImage(reference) == nil ? requester : nil
     }
@@ -100,6 +103,7 @@ final class Mounter: Sendable {
             rawBytes: info.rawSize, blobs: info.blobs.count, chunks: info.chunkCount,
             residentChunks: info.residentCount, alreadyMounted: wasMounted, seconds: start.secondsElapsed)
         (reply.commit, reply.pinnedReference) = resolved.modelVersion(requestedAs: reference)
+        reply.originError = resolved.request.outage
         reply.unmatchedPatterns = (try? Reference(reference))?.selection.unmatchedPatterns(in: resolved.bytes)
         return reply
     }

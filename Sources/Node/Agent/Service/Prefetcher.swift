@@ -32,7 +32,7 @@ struct Prefetcher {
         do {
             return try await heartbeat.sending(current) {
                 let (found, name) = try await images.resolver.resolve(
-                    reference, for: .administrator(request.hub, for: reference))
+                    reference, for: .administrator(request.hub, s3: request.s3, for: reference))
                 var resolved: ResolvedManifest = found
                 resolved.request.priority = .prefetch
                 latest.withLock { $0 = ProgressReport("open") }
@@ -96,6 +96,7 @@ struct Prefetcher {
             filledChunks: whole.reduce(outcome.filled) { $0 + UInt64($1.chunkCount) },
             fetchedBytes: outcome.fetchedBytes + pulled.withLock { $0 }, seconds: start.secondsElapsed)
         (reply.commit, reply.pinnedReference) = manifest.modelVersion(requestedAs: reference)
+        reply.originError = resolved.request.outage
         reply.unmatchedPatterns = (try? Reference(reference))?.selection.unmatchedPatterns(in: manifest.bytes)
         return reply
     }

@@ -26,7 +26,7 @@ final class Retainer: Sendable {
         let service: RetentionService = try await service(for: request.reference, progress: progress)
         // This also offers the image to the indexer.
         let download: PrefetchReply = try await prefetcher.prefetch(
-            PrefetchRequest(reference: request.reference, hub: request.hub), progress: progress)
+            PrefetchRequest(reference: request.reference, hub: request.hub, s3: request.s3), progress: progress)
         let image: Digest = download.manifestDigest
         let state: RetentionProgress
         if request.wait == true {

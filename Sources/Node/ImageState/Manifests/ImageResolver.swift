@@ -56,6 +56,8 @@ package struct ImageResolver {
                 known = digest
             }
         }
+        // The last known image of this name may have come from another store.
+        if reference.digest == nil, requester?.hasOwnStore == true { known = nil }
         guard let known else { return (try await loader.fetchManifest(reference), name) }
         do {
             return (try await fetchPromptly(reference, loader), name)
@@ -63,7 +65,9 @@ package struct ImageResolver {
             dependencies.logger.warning(
                 "registry is not responding: using the last known image for the reference",
                 metadata: ["reference": "\(name)", "manifest": "\(known)", "error": "\(error)"])
-            return (try await loader.manifest(known, [origin]), name)
+            var manifest: ResolvedManifest = try await loader.manifest(known, [origin])
+            if reference.digest == nil, !reference.namesCommit { manifest.request.outage = "\(error)" }
+            return (manifest, name)
         }
     }
 
@@ -92,7 +96,9 @@ package struct ImageResolver {
             return try await withTimeout(Self.resolveTimeout) { try await loader.fetchManifest(reference) }
         }
         return try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.resolveTimeout) {
-            try await withTimeout(Self.hubTimeout) { try await loader.fetchManifest(reference) }
+            // A bucket's manifest needs the digests of its new objects, which takes as long as their download.
+            if reference.originKind == .bucket { return try await loader.fetchManifest(reference) }
+            return try await withTimeout(Self.hubTimeout) { try await loader.fetchManifest(reference) }
         }
     }
 
@@ -116,7 +122,9 @@ package struct ImageResolver {
         }
         let manifest: ResolvedManifest = try await loader.fetchManifest(reference)
         try await proveDownload(of: manifest)
-        return (manifest, Self.canonical(reference))
+        // A tenant's store must not decide what the node later takes this name for.
+        let isForeign: Bool = loader.requester?.hasOwnStore == true
+        return (manifest, Self.canonical(isForeign ? reference.pinned(to: manifest.digest) : reference))
     }
 
     /// A registry may show manifests to clients that cannot download. The Hub's manifest needs file bytes already.

@@ -36,6 +36,8 @@ package struct PullRequest: Sendable {
     package var isRestored: Bool = false
     /// Whether lazy indexes are also looked for in repositories.
     package var searchesRepositories: Bool = true
+    /// The origin's error, if this is only the reference's last known image.
+    package var outage: String?
     /// By layer ID, for a request that is repeated: the rights to files that its repository has shown.
     package var provenFiles: Monitor<[Digest: FileAccess]>?
 

@@ -2,6 +2,7 @@ import ChunkCore
 import ControlAPI
 import Downloads
 import OCISpec
+import RegistryClient
 import Synchronization
 
 /// The progress of the running downloads, by image. Thread-safe.
@@ -17,9 +18,12 @@ package final class DownloadBoard: Sendable {
     private static let rateWindow: Duration = .seconds(15)
 
     private let stalls: StalledDownloads
+    private let registry: RegistryClient
     private let entries: Mutex<[Digest: Entry]> = Mutex([:])
 
-    package init(_ stalls: StalledDownloads) { self.stalls = stalls }
+    package init(_ stalls: StalledDownloads, registry: RegistryClient) {
+        (self.stalls, self.registry) = (stalls, registry)
+    }
 
     /// Lists the image while `body` runs, once that has reported bytes to download.
     package func tracking<Value>(
@@ -55,7 +59,12 @@ package final class DownloadBoard: Sendable {
 
     /// Nil if there are none.
     package var all: [DownloadStatus]? {
-        let found: [DownloadStatus] = entries.withLock { Array($0.values) }.compactMap(status)
+        var found: [DownloadStatus] = entries.withLock { Array($0.values) }.compactMap(status)
+        for pending in registry.pendingDownloads {
+            var status = DownloadStatus(reference: pending.repository, manifestDigest: pending.id)
+            (status.doneBytes, status.totalBytes, status.source) = (pending.doneBytes, pending.totalBytes, "origin")
+            found.append(status)
+        }
         return found.isEmpty ? nil : found.sorted { $0.reference < $1.reference }
     }
 

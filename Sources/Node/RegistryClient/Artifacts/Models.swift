@@ -23,7 +23,7 @@ extension FileList {
 
 extension FetchedManifest {
     /// The canonical manifest of a list.
-    init(_ list: FileList) throws(RegistryError) {
+    package init(_ list: FileList) throws(RegistryError) {
         let bytes: [UInt8] = list.canonicalManifest()
         self.init(
             descriptor: Descriptor(
@@ -34,7 +34,7 @@ extension FetchedManifest {
 
 extension RegistryError {
     /// Runs `body`, and reports its error as one of this repository.
-    static func wrapping<Value>(
+    package static func wrapping<Value>(
         _ reference: Reference, _ body: () throws(OCISpecError) -> Value
     ) throws(RegistryError) -> Value {
         do throws(OCISpecError) { return try body() } catch {

@@ -14,6 +14,10 @@ package struct RangeResult: Sendable, Equatable {
     package let exchanges: Int
     /// Whether the host sent the whole blob.
     package let isRangeIgnored: Bool
+
+    package init(host: String, exchanges: Int, isRangeIgnored: Bool) {
+        (self.host, self.exchanges, self.isRangeIgnored) = (host, exchanges, isRangeIgnored)
+    }
 }
 
 extension RegistryClient {
@@ -103,7 +107,8 @@ extension RegistryClient {
             call.range = asked
             do throws(CallFailure) {
                 let result: CallResult
-                switch try await answer(call, target, wanted: progress.rest, sink: progress.sink(asked: asked)) {
+                let sink: TransferSink = progress.sink(asked: asked, check: call.other?.check)
+                switch try await answer(call, target, wanted: progress.rest, sink: sink) {
                 case .response(let response): result = response
                 case .spool(let spool):
                     if !progress.needsRange { try await read(spool, call, target, progress) }
@@ -276,7 +281,7 @@ final class RangeProgress: Sendable {
         }
     }
 
-    func sink(asked: Range<UInt64>?) -> TransferSink {
+    func sink(asked: Range<UInt64>?, check: (@Sendable (ResponseHead) -> RegistryError?)? = nil) -> TransferSink {
         TransferSink(
             head: { head in
                 guard head.status < 300 || head.status == 416 else {
@@ -284,6 +289,7 @@ final class RangeProgress: Sendable {
                 }
                 return self.state.withLock { state in
                     do throws(RegistryError) {
+                        if let error: RegistryError = check?(head) { throw error }
                         try state.reader.accept(head, asked: asked)
                         guard self.needsRange, state.reader.isRangeIgnored else { return .deliver(limit: .max) }
                         self.isStopped.withLock { $0 = true }

@@ -49,7 +49,7 @@ extension RegistryClient {
     /// are none.
     /// - Parameter onlyOptional: keeps those that a waiting reader depends on.
     package func dropTemporaryCopies(onlyOptional: Bool = false) -> Bool {
-        spools?.dropIdle(onlyOptional: onlyOptional) ?? false
+        spools?.dropIdle(onlyOptional: onlyOptional) == true || buckets.withLock { $0 }?.dropTemporaryCopies() == true
     }
 
     // MARK: Ignored ranges

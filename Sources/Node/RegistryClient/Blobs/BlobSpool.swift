@@ -137,5 +137,5 @@ final class BlobSpool: Sendable {
 }
 
 extension RegistryError {
-    static var cancellation: RegistryError { RegistryError(.cancelled, "cancelled", transfer: .cancelled) }
+    package static var cancellation: RegistryError { RegistryError(.cancelled, "cancelled", transfer: .cancelled) }
 }

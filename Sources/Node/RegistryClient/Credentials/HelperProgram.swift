@@ -2,13 +2,13 @@ import Glibc
 import LinuxSystem
 
 /// Runs a program that returns credentials: a Docker credential helper or a kubelet plugin.
-enum HelperProgram {
+package enum HelperProgram {
     /// Limit of the program's output in bytes.
     static let maxOutput: Int = 65_536
 
     /// Returns the status as waitpid(2) gives it, and the standard output. Blocks up to `timeout`, then kills the
     /// program. Without `environment` it inherits ours.
-    static func run(
+    package static func run(
         _ words: [String], environment: [String: String]? = nil, input: [UInt8], discardsErrors: Bool = false,
         timeout: Duration
     ) throws(RegistryError) -> (status: Int32, output: [UInt8]) {

@@ -11,7 +11,7 @@ package enum LocalFile {
     static func existing(_ path: String) -> String? { failure(path, R_OK) == nil ? path : nil }
 
     /// The whole file; nil when there is none. Blocks, so it must not run on the cooperative pool.
-    static func read(_ path: String) throws(RegistryError) -> [UInt8]? {
+    package static func read(_ path: String) throws(RegistryError) -> [UInt8]? {
         let descriptor = open(path, O_RDONLY | O_CLOEXEC)
         guard descriptor >= 0 else {
             let code: Int32 = errno
@@ -87,7 +87,7 @@ package enum LocalFile {
 }
 
 /// Runs a blocking call on a thread of its own. For rare calls, such as reading credentials or running a helper.
-func onOwnThread<T: Sendable>(stackSize: Int = 512 << 10, _ body: @escaping @Sendable () -> T) async -> T {
+package func onOwnThread<T: Sendable>(stackSize: Int = 512 << 10, _ body: @escaping @Sendable () -> T) async -> T {
     await withCheckedContinuation { continuation in
         do throws(SystemError) {
             try Thread.start("credentials", stackSize: stackSize) { continuation.resume(returning: body()) }.detach()

@@ -59,7 +59,7 @@ extension RegistryConfiguration {
         found += routeProblems(of: call)
         if isRefusal, let access: HubAccess = call.hub {
             if access.token == nil, !access.isExclusive { found.append(hub.token?.problem) }
-        } else if isRefusal, actsForNode {
+        } else if isRefusal, actsForNode, call.other == nil {
             found.append(providers?.configurationProblem)
         }
         return error.adding(found.distinctProblems.filter { !error.message.contains($0) })

@@ -71,8 +71,11 @@ extension RegistryConfiguration {
     /// The registry's own endpoint.
     func origin(of registry: String) throws(RegistryError) -> Endpoint {
         guard OriginKind(registry: registry) == .registry else {
-            throw RegistryError(
-                .configuration, "this needs an OCI registry: \(registry):// repositories can only be read")
+            let reason: String =
+                registry == Reference.hubRegistry
+                ? "hf:// repositories can only be read"
+                : "to see the files of an s3:// reference, mount it"
+            throw RegistryError(.configuration, "this needs an OCI registry: \(reason)")
         }
         let scheme: HTTPURL.Scheme = entry(registry)?.usesPlainHTTP == true ? .http : .https
         let authority = registry == DockerHub.name ? DockerHub.authority : registry

@@ -166,7 +166,7 @@ extension RegistryClient {
     }
 
     /// Access for reading a file. Outside a request it tries the tokens of earlier ones, the node's, and none.
-    func hubAccess(to reference: Reference, at location: HubRecords.Location) async throws(RegistryError) -> HubAccess {
+    func hubAccess(to reference: Reference, at location: HubLocation) async throws(RegistryError) -> HubAccess {
         if let given = requester(for: reference.name)?.credentials,
             given.isExclusive || given.hubToken != nil || given.hubEndpoint != nil
         {

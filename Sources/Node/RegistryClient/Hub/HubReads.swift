@@ -76,7 +76,7 @@ struct HubRead: Sendable {
 
 /// Files of the Hub as blobs.
 extension RegistryClient {
-    func hubLocation(of digest: Digest, in reference: Reference) async throws(RegistryError) -> HubRecords.Location {
+    func hubLocation(of digest: Digest, in reference: Reference) async throws(RegistryError) -> HubLocation {
         guard let location = await configuration.hub.records.location(of: digest, in: reference.name) else {
             throw RegistryError(.notFound, "no known revision of \(reference.name) has the file \(digest)")
         }
@@ -88,7 +88,7 @@ extension RegistryClient {
         _ digest: Digest, of reference: Reference, _ progress: RangeProgress, priority: TransferPriority,
         control: TransferControl?, bypassingCaches: Bool, waits: Bool
     ) async throws(RegistryError) -> RangeResult {
-        let location: HubRecords.Location = try await hubLocation(of: digest, in: reference)
+        let location: HubLocation = try await hubLocation(of: digest, in: reference)
         let cached: [UInt8]? = location.gitID.flatMap { hub.smallFiles[SmallFileBundle.key($0, in: reference.name)] }
         guard cached == nil, let path = location.path else {
             let bytes: [UInt8] = cached ?? HubSnapshot.addedFile(ofSize: location.size, at: location.commit)
@@ -126,9 +126,9 @@ extension RegistryClient {
         let settings: HubConfiguration = configuration.hub
         let endpoint: String? = requester(for: reference.name)?.credentials.hubEndpoint
             .flatMap { settings.isEndpoint($0) ? nil : HubEndpoint($0)?.description }
-        var locations: [Digest: HubRecords.Location] = [:]
+        var locations: [String: HubLocation] = [:]
         for file in list.files {
-            locations[file.digest] = HubRecords.Location(
+            locations[file.digest.hex] = HubLocation(
                 endpoint: endpoint, commit: snapshot.commit, path: snapshot.publishedPath(of: file), size: file.size,
                 gitID: gitIDs?[file.digest])
         }

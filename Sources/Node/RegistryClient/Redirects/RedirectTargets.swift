@@ -65,7 +65,9 @@ extension RegistryClient {
         let sharesHost: Bool = origin.host == endpoint.origin.host && configuration.hosts[origin.authority] == nil
         let key: String = sharesHost ? endpoint.key : origin.authority
         var security: TransferSecurity = configuration.security(key, route: endpoint.route)
-        if call.hub?.isExclusive == true { (security.clientCertificateFile, security.clientKeyFile) = (nil, nil) }
+        if call.hub?.isExclusive == true || call.other?.isExclusive == true {
+            (security.clientCertificateFile, security.clientKeyFile) = (nil, nil)
+        }
         guard origin.scheme == .https, security.isVerified, security.caFile == nil, security.authorities == nil else {
             return (security, key)
         }

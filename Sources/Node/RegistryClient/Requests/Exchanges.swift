@@ -30,6 +30,8 @@ struct RegistryCall: Sendable {
     var isAuthenticated = true
     /// Set for a request to the Hub, which takes a ready token and has no challenges.
     var hub: HubAccess?
+    /// Set for a request of another origin, which is complete as it is.
+    var other: OriginCall?
     /// Whether only the target of a redirect gets the range. The Hub may sign a URL for the range that it was asked for.
     var resolvesWhole: Bool = false
     /// Whether a redirect that describes a file of the Hub is the result.
@@ -100,6 +102,7 @@ extension RegistryClient {
     func perform(_ call: RegistryCall, sink: TransferSink) async throws(CallFailure) -> CallResult {
         do throws(CallFailure) {
             if let access = call.hub { return try await perform(call, at: access, sink: sink) }
+            if call.other != nil { return try await perform(call, as: nil, sink: sink) }
             let requested: [RegistryCredential] = await requestCredentials(for: call)
             guard var fallback = CredentialFallback(self, call, requested: requested, sink: sink) else {
                 return try await perform(call, as: nil, sink: sink)
@@ -351,7 +354,8 @@ extension RegistryClient {
                 case .bodyTooLarge: .tooLarge
                 default: .unreachable
                 }
-            var failure = RegistryError(code, error.message + Self.advice(on: error, settingsKey), transfer: error.code)
+            var failure = RegistryError(
+                code, error.message + Self.advice(on: error, settingsKey, call), transfer: error.code)
             if error.code == .certificate {
                 failure = configuration.explaining(certificateError: failure, at: settingsKey, of: call)
             }
@@ -398,8 +402,9 @@ extension RegistryClient {
     }
 
     /// Advice for an error whose message does not say what to do.
-    private static func advice(on error: TransferError, _ registry: String) -> String {
+    private static func advice(on error: TransferError, _ registry: String, _ call: RegistryCall) -> String {
         switch error.code {
+        case .tls where call.other != nil: ": if the server does not speak TLS, write its endpoint with http://"
         // OpenSSL's messages for an answer that is not TLS.
         case .tls
         where error.message.contains("wrong version number") || error.message.contains("packet length too long"):

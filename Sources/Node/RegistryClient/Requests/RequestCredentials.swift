@@ -9,15 +9,16 @@ package struct RequestCredentials: Hashable, Sendable, CustomStringConvertible {
     package var password: String?
     /// The text of a docker `config.json`. Its credential helpers are never run.
     package var dockerConfig: String?
+    package var bucket: BucketProfile?
     /// Whether the request must not benefit from the node's credentials, or from those of other requests.
     package var isExclusive: Bool
 
     package init(
         hubToken: String? = nil, hubEndpoint: String? = nil, username: String? = nil, password: String? = nil,
-        dockerConfig: String? = nil, isExclusive: Bool = false
+        dockerConfig: String? = nil, bucket: BucketProfile? = nil, isExclusive: Bool = false
     ) {
         (self.hubToken, self.hubEndpoint, self.username, self.password) = (hubToken, hubEndpoint, username, password)
-        (self.dockerConfig, self.isExclusive) = (dockerConfig, isExclusive)
+        (self.dockerConfig, self.bucket, self.isExclusive) = (dockerConfig, bucket, isExclusive)
     }
 
     /// The token and endpoint that the Hub's own client would use. Blocks while it reads the token file.

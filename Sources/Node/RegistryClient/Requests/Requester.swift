@@ -26,6 +26,8 @@ package final class Requester: Sendable {
     package var isExclusive: Bool { credentials.isExclusive }
     /// Whether it names a Hub, which may not be the node's.
     package var hasOwnHub: Bool { credentials.hubEndpoint != nil }
+    /// Whether it names an S3 endpoint, whose buckets may differ from those of the same name at the node's.
+    package var hasOwnStore: Bool { credentials.bucket?[.endpoint] != nil }
 
     private static func credential(
         in given: RequestCredentials, for reference: Reference
@@ -46,6 +48,20 @@ package final class Requester: Sendable {
 extension RegistryClient {
     func requester(for repository: String) -> Requester? {
         requester.flatMap { $0.reference.name == repository && configuration.actsForNode ? $0 : nil }
+    }
+
+    /// Nil if no caller waits, as for a lazy read.
+    package func credentials(ofRequestFor reference: Reference) -> RequestCredentials? {
+        requester(for: reference.name)?.credentials
+    }
+
+    /// The most recently accepted first.
+    package func credentials(ofEarlierRequestsFor reference: Reference) async -> [RegistryCredential] {
+        await configuration.requestCredentials?.credentials(for: reference.name) ?? []
+    }
+
+    package func keep(_ credential: RegistryCredential, ofRequestFor reference: Reference) async {
+        await configuration.requestCredentials?.store(credential, for: reference)
     }
 
     /// The client for an exclusive request to a registry, or the node's own. It shares no token, redirect or copy with

@@ -106,6 +106,7 @@ extension RegistryClient {
 
     /// The error for a status that ends a call, with the registry's own message (distribution spec "Error codes").
     func statusError(_ call: RegistryCall, _ result: CallResult) -> RegistryError {
+        if let other: OriginCall = call.other { return other.explain(result.result.head, result.result.body) }
         let status = result.status
         let code: RegistryError.Code =
             switch status {

@@ -387,6 +387,7 @@ final class HostMachine: Machine {
         // A list without its unreadable part could lack distrusted keys, so the last one stays.
         let path: String = desired.paths.indexers
         try files.update(path, whole ?? Self.list(files.text(path) ?? "", distrusting: pod.text(Self.distrustedKeys)))
+        try files.update(desired.paths.sharedIndexers, files.read(path) ?? [])
     }
 
     /// Adds those lines of `keys` that the list lacks.

@@ -115,10 +115,12 @@ struct VolumeAgent: Sendable {
             .replacing(", but none are configured for it: docs/use/registries.md", with: "")
             .replacing(". See docs/use/registries.md", with: "")
         let message: String = String(decoding: text.utf8.prefix(maxMessageBytes), as: UTF8.self)
-        let advice: String =
+        var advice: String =
             source.credentials == nil
             ? "; a gated or private volume needs a Secret in nodePublishSecretRef"
             : "; check that the Secret in nodePublishSecretRef grants access"
+        // The messages about a bucket name their own remedy.
+        if source.reference.originKind == .bucket { advice = "" }
         switch refusal.code {
         case "notFound" where message.hasPrefix("no route"):
             return RPCError(.unavailable, "the chunkd agent on this node is too old to serve volumes")

@@ -1,4 +1,5 @@
 package import Containerd
+internal import FoundationEssentials
 package import OCISpec
 
 /// What a pod's volume asks for: docs/use/volumes.md. Attributes and Secrets are written by tenants, so only known
@@ -10,14 +11,23 @@ package struct VolumeSource: Sendable {
         package var username: String?
         package var password: String?
         package var dockerConfig: String?
+        package var s3: [String: String]?
     }
+
+    private struct ServiceAccountToken: Decodable { let token: String }
 
     package static let maxAttributeBytes: Int = 4096
     /// Limit of the values that are used. With JSON's escapes, they still fit into the agent's 64 KiB per request.
     package static let maxSecretBytes: Int = 24 << 10
     /// The kubelet adds the pod's name and similar attributes under this prefix.
     static let kubeletPrefix: String = "csi.storage.k8s.io/"
-    private static let keys: [String] = ["reference", "include", "exclude", "layout"]
+    private static let keys: [String] = ["reference", "include", "exclude", "layout"] + bucketKeys.keys.sorted()
+    /// The attributes that only a bucket has, and the variables for which they stand.
+    private static let bucketKeys: [String: BucketProfile.Field] = [
+        "endpoint": .endpoint, "region": .region, "roleArn": .role,
+    ]
+    /// The audience of the CSIDriver's token request.
+    private static let audience: String = "sts.amazonaws.com"
 
     package let reference: Reference
     /// Nil for anonymous access.
@@ -25,8 +35,42 @@ package struct VolumeSource: Sendable {
 
     package init(attributes: [String: String], secret: [String: String]) throws(RPCError) {
         let reference: Reference = try Self.reference(in: attributes)
-        self.credentials = try Self.credentials(in: secret, for: reference.originKind)
         self.reference = reference
+        if reference.originKind == .bucket {
+            let profile: BucketProfile = try Self.profile(attributes, secret)
+            credentials = profile.isEmpty ? nil : Credentials(s3: profile.variables)
+            return
+        }
+        if let key: String = Self.bucketKeys.keys.sorted().first(where: { attributes[$0] != nil }) {
+            throw RPCError(.invalidArgument, "volumeAttributes: \(key) needs an s3:// reference")
+        }
+        credentials = try Self.credentials(in: secret, for: reference.originKind)
+    }
+
+    /// Attributes take precedence over the Secret. The pod's token is sent only if the volume names a role.
+    private static func profile(_ attributes: [String: String], _ secret: [String: String]) throws(RPCError)
+        -> BucketProfile
+    {
+        guard secret.isEmpty || !BucketProfile(variables: secret).isEmpty else {
+            throw RPCError(
+                .invalidArgument,
+                "nodePublishSecretRef: the Secret must contain AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
+        }
+        var variables: [String: String] = secret
+        for (key, field) in bucketKeys { variables[field.rawValue] = attributes[key] ?? secret[field.rawValue] }
+        var profile = BucketProfile(variables: variables)
+        if profile[.role] != nil, profile[.accessKeyID] == nil, profile[.identityToken] == nil {
+            let text = Data((attributes[kubeletPrefix + "serviceAccount.tokens"] ?? "").utf8)
+            guard let token = try? JSONDecoder().decode([String: ServiceAccountToken].self, from: text)[audience] else {
+                throw RPCError(
+                    .failedPrecondition,
+                    "roleArn needs the pod's token: the cluster's operator must set the chart's s3.serviceAccountTokens"
+                )
+            }
+            profile[.identityToken] = token.token
+        }
+        if let problem: String = profile.problem { throw RPCError(.invalidArgument, problem) }
+        return profile
     }
 
     private static func reference(in attributes: [String: String]) throws(RPCError) -> Reference {

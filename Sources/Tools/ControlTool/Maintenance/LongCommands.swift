@@ -11,9 +11,7 @@ struct PrefetchCommand: AsyncParsableCommand {
               chunkctl prefetch --exclude '*.bin' hf://org/model
             """)
 
-    @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
-        completion: .images)
+    @Argument(help: ModelRequests.referenceHelp, completion: .images)
     var reference: String
 
     @OptionGroup var selection: SelectionOptions
@@ -24,12 +22,15 @@ struct PrefetchCommand: AsyncParsableCommand {
         defer { progress.end() }
         let reference: String = try selection.applied(to: self.reference)
         let client: ControlClient = try common.client()
-        let request: PrefetchRequest = PrefetchRequest(reference: reference, hub: try ModelRequests.hub(for: reference))
+        let hub: HubOverrides? = try ModelRequests.hub(for: reference)
         let reply: PrefetchReply = try await ModelRequests.explaining(reference, client) {
-            try await client.prefetch(request) { progress.show($0) }
+            try await ModelRequests.withBucketAccess(for: reference) { s3 in
+                try await client.prefetch(PrefetchRequest(reference: reference, hub: hub, s3: s3)) { progress.show($0) }
+            }
         }
         progress.end()
         ModelRequests.warn(unmatched: reply.unmatchedPatterns)
+        ModelRequests.warn(originError: reply.originError)
         try Console.show(reply, as: common.output) {
             "complete: \(reply.chunks) chunks, \(reply.filledChunks) of them new, "
                 + "\(Table.bytes(reply.fetchedBytes)) fetched in \(Table.seconds(reply.seconds))"
@@ -49,9 +50,7 @@ struct VerifyCommand: AsyncParsableCommand {
             Exits 1 when chunks are bad and were not repaired.
             """)
 
-    @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
-        completion: .images)
+    @Argument(help: ModelRequests.referenceHelp, completion: .images)
     var reference: String
 
     @Flag(help: "Fetch bad chunks again.")

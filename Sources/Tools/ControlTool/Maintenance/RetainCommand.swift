@@ -18,9 +18,7 @@ struct RetainCommand: AsyncParsableCommand {
 
     private struct Timeout: Error {}
 
-    @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
-        completion: .images)
+    @Argument(help: ModelRequests.referenceHelp, completion: .images)
     var reference: String
 
     @Flag(help: "After the download, wait until the image is indexed and has all its copies.")
@@ -37,9 +35,12 @@ struct RetainCommand: AsyncParsableCommand {
             throw ToolError("usage", "--timeout: expected a positive duration such as 30s or 10m", exit: .usage)
         }
         let reference: String = try selection.applied(to: self.reference)
-        let request = RetainRequest(reference: reference, hub: try ModelRequests.hub(for: reference), wait: wait)
-        let reply: RetainReply = try await send(request, limit: limit)
+        let hub: HubOverrides? = try ModelRequests.hub(for: reference)
+        let reply: RetainReply = try await ModelRequests.withBucketAccess(for: reference) { s3 in
+            try await send(RetainRequest(reference: reference, hub: hub, s3: s3, wait: wait), limit: limit)
+        }
         ModelRequests.warn(unmatched: reply.download.unmatchedPatterns)
+        ModelRequests.warn(originError: reply.download.originError)
         try Console.show(reply, as: common.output) { Self.text(reply) }
     }
 

@@ -19,18 +19,17 @@ struct MountCommand: AsyncParsableCommand {
               chunkctl mount --rootfs registry.example/debian:12 /srv/root
               chunkctl mount --exclude '*.bin' hf://org/model@main /mnt/model
               chunkctl mount --layout hub-cache hf://org/model /mnt/hub
+              chunkctl mount s3://bucket/models/llama /mnt/llama
 
             With a digest, in --digest or in the reference, only that exact image is mounted, whatever chunkd returns.
             The mount is read-only and, unless --rootfs is given, nosuid and nodev. It lasts until chunkctl umount, or a
             reboot; --persist adds a line to /etc/fstab that mounts it at every boot.
 
             For hf://, HF_TOKEN, the token of hf auth login and HF_ENDPOINT override chunkd's settings. --persist keeps
-            the commit and the endpoint, but never the token.
+            the commit and the endpoint, but never the token. For s3://, your AWS variables and profile are used.
             """)
 
-    @Argument(
-        help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST], hf://ORG/MODEL[@REVISION], or the digest of one on this node.",
-        completion: .images)
+    @Argument(help: ModelRequests.referenceHelp, completion: .images)
     var reference: String
 
     @Argument(help: "Existing directory to mount on.", completion: .directory)
@@ -113,6 +112,7 @@ struct MountCommand: AsyncParsableCommand {
         let stateDirectory = Directory.resolved(try common.settings().stateDirectory)
         let reply = try await mount(client, stateDirectory, target, attempts: Self.maxAttempts)
         ModelRequests.warn(unmatched: reply.unmatchedPatterns)
+        ModelRequests.warn(originError: reply.originError)
         if persist { try await self.persist(reply, at: target) }
         try Console.show(Versioned(reply, more: ["directory": target]), as: common.output) {
             "mounted \(reference) on \(target): \(Table.bytes(reply.rawBytes)) in \(reply.chunks) chunks, "
@@ -129,7 +129,7 @@ struct MountCommand: AsyncParsableCommand {
     }
 
     /// At the next start, the same image is mounted if a digest was given, else the image that the tag names then.
-    /// A model from the Hub always keeps its commit: resolving a branch may take a token, and none is available at boot.
+    /// A model from the Hub or a bucket is always pinned: resolving it may take credentials, which are missing at boot.
     private func persist(_ reply: MountReply, at target: String) async throws {
         let named: Reference = try Reference(reference)
         let followsTag: Bool = digest == nil && named.digest == nil && named.isInRegistry
@@ -163,13 +163,15 @@ struct MountCommand: AsyncParsableCommand {
         var waited: Duration = .zero
         var reported: Set<ControlError.Code> = []
         let end = start + (wait.flatMap(Units.duration) ?? .zero)
-        let request: MountRequest = MountRequest(reference: wanted, hub: try ModelRequests.hub(for: reference))
+        let hub: HubOverrides? = try ModelRequests.hub(for: reference)
         let progress: ProgressLine = ProgressLine(common.output)
         defer { progress.end() }
         while true {
             do {
                 var reply: MountReply = try await ModelRequests.explaining(reference, client) {
-                    try await client.mount(request) { progress.show($0) }
+                    try await ModelRequests.withBucketAccess(for: reference) { s3 in
+                        try await client.mount(MountRequest(reference: wanted, hub: hub, s3: s3)) { progress.show($0) }
+                    }
                 }
                 reply.seconds += waited / .seconds(1)
                 return reply

@@ -122,12 +122,14 @@ enum ImagesText {
 
     /// The first reference, and the number of others. A model's pinned reference counts only if it has no other name.
     static func name(_ references: [String]) -> String {
-        let unpinned: [String] = references.filter { !($0.hasPrefix("hf://") && $0.contains("@sha256:")) }
+        let unpinned: [String] = references.filter {
+            !(["hf://", "s3://"].contains(where: $0.hasPrefix) && $0.contains("@sha256:"))
+        }
         let names: [String] = unpinned.isEmpty ? references : unpinned
         return abbreviated(names.first ?? "-") + (names.count > 1 ? " (+\(names.count - 1))" : "")
     }
 
-    /// Shortens the commit and the digest of an `hf://` reference, which take 113 columns.
+    /// Shortens the commit and the digest of a model's reference, which take up to 113 columns.
     static func abbreviated(_ text: String) -> String {
         guard let reference: Reference = try? Reference(text), !reference.isInRegistry else { return text }
         var shown: String = text

@@ -5,7 +5,7 @@ package struct ProgressMeter: Sendable {
     /// Phases of builds and of chunkd's work, in the user's words.
     private static let names = [
         "fetch": "fetching", "compare": "looking for known chunks", "pack": "compressing", "store": "storing",
-        "verify": "checking",
+        "verify": "checking", "digests": "the indexer is reading the bucket",
         "repair": "fetching again",
         "drain": "fetching the rest", "record": "recording", "pull": "downloading", "retain": "copying to holders",
     ]

@@ -1,0 +1,77 @@
+import ChunkCore
+import Concurrency
+import LinuxSystem
+import RegistryClient
+
+/// Reads one version of an object in parallel ranges, to learn its SHA-256. After a failure it can continue. Thread-safe.
+final class ObjectDownload: Sendable {
+    /// Fills a range from the store, not verified.
+    typealias Source = @Sendable (RangeTarget) async throws -> Void
+    /// Takes the bytes in order. It may block.
+    typealias Sink = @Sendable (_ bytes: [UInt8], _ offset: UInt64) -> Void
+
+    private static let rangeSize: UInt64 = 8 << 20
+    /// A connection to S3 carries up to about 90 MB/s, and one thread hashes about 1.3 GB/s.
+    private static let window: Int = 16
+
+    let object: BucketObject
+    let checksum: StoredChecksum?
+    private let hashes: Monitor<(digest: RunningHash?, verifier: ChecksumVerifier?)>
+    private let position: Monitor<UInt64> = Monitor(0)
+
+    init(_ object: BucketObject, checksum: StoredChecksum?) {
+        (self.object, self.checksum) = (object, checksum)
+        hashes = Monitor((RunningHash(.sha256), checksum.flatMap(ChecksumVerifier.init)))
+    }
+
+    /// The bytes that have been hashed.
+    var done: UInt64 { position.withLock { $0 } }
+
+    /// Calls must not overlap, and none may follow one that has read the last byte.
+    /// - Parameter extra: limits the ranges in memory beyond one for each download.
+    func run(on work: WorkQueue, extra: SharedAllowance, from source: @escaping Source, to sink: @escaping Sink)
+        async throws -> Digest
+    {
+        let size: UInt64 = object.size
+        var ranges: OrderedDownload<[UInt8]> = OrderedDownload(
+            count: Int((size + Self.rangeSize - 1) / Self.rangeSize), first: Int(done / Self.rangeSize), guaranteed: 1,
+            extra: extra
+        ) { number in
+            let start: UInt64 = UInt64(number) * Self.rangeSize
+            let range: Range<UInt64> = start..<min(size, start + Self.rangeSize)
+            let bytes: Monitor<[UInt8]> = Monitor([])
+            bytes.withLock { $0.reserveCapacity(range.count) }
+            try await source(RangeTarget(range, ofSize: size, isBulk: true) { piece in bytes.withLock { $0 += piece } })
+            return bytes.withLock { $0 }
+        }
+        defer { ranges.close() }
+        while let range: OrderedDownload<[UInt8]>.Piece = try await ranges.next(window: Self.window) {
+            await work.run { [self] in
+                add(range.value)
+                sink(range.value, done)
+                position.withLock { $0 += UInt64(range.value.count) }
+            }
+        }
+        return try finish()
+    }
+
+    private func add(_ bytes: [UInt8]) {
+        hashes.withLock { hashes in
+            bytes.withUnsafeBytes { raw in
+                hashes.digest?.update(raw)
+                hashes.verifier?.update(raw)
+            }
+        }
+    }
+
+    private func finish() throws(RegistryError) -> Digest {
+        if let difference: String = hashes.withLock({ $0.verifier?.finish() }) {
+            throw RegistryError(
+                .digestMismatch, "\(object.name) does not match the store's own checksum: \(difference)")
+        }
+        guard done == object.size, let digest = Digest(rawBytes: hashes.withLock { $0.digest?.finish() ?? [] }) else {
+            throw RegistryError(.sizeMismatch, "\(object.name) ended after \(done) of \(object.size) bytes")
+        }
+        return digest
+    }
+}
