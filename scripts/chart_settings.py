@@ -55,14 +55,15 @@ FORMS: dict[str, tuple[str, str]] = {
     "list": (".*", "a list"),
     "list of hosts": (HOST, "host or host:port, without a scheme"),
     "list of images": (
-        rf"hf://\S+|{NAME}(:\w[\w.-]{{0,127}})?(@sha256:[0-9a-f]{{64}})?(\?.*)?", "an image as HOST[:PORT]/NAME[:TAG][@DIGEST]"),
+        rf"hf://\S+|s3://\S.*|{NAME}(:\w[\w.-]{{0,127}})?(@sha256:[0-9a-f]{{64}})?(\?.*)?", "an image as HOST[:PORT]/NAME[:TAG][@DIGEST]"),
 }
 REPOSITORIES = (
-    rf"hf://.*|{REGISTRY}/({REPOSITORY}|[a-z0-9._/-]*\*)|[a-z0-9.:\[\]-]*\*",
+    rf"(hf|s3)://.*|{REGISTRY}/({REPOSITORY}|[a-z0-9._/-]*\*)|[a-z0-9.:\[\]-]*\*",
     "HOST[:PORT]/NAME or HOST[:PORT]/PREFIX*, such as docker.io/library/nginx")
 # The settings that accept other values than their form says. For a list, the pattern is that of an item.
 KEYS: dict[str, tuple[str, str]] = {
     "hub.endpoint": (URL, "http(s)://HOST[:PORT][/PATH], without credentials or a query"),
+    "s3.endpoints": (r"https?://(\*\.)?[\w.:\[\]-]+/?", "http(s)://HOST[:PORT], without credentials or a path"),
     "fetch.stores": (URL, "the URL of a directory, such as https://bucket.example/models"),
     "hydrate.whole": REPOSITORIES,
     "snapshotter.unpacked": REPOSITORIES,
@@ -135,7 +136,7 @@ def rules_text() -> str:
 
 def images_schema() -> Json:
     """The preheat list. A reference must name its registry."""
-    pattern = r"^((docker|oci|hf)://[^ ]+|(localhost|[^/ ]*[.:][^/ ]*)/[A-Za-z0-9][^ ]*)$"
+    pattern = r"^((docker|oci|hf|s3)://[^ ]+|(localhost|[^/ ]*[.:][^/ ]*)/[A-Za-z0-9][^ ]*)$"
     properties = {
         "image": {"type": "string", "pattern": pattern},
         "nodeSelector": {"type": "object", "maxProperties": 64, "additionalProperties": {"type": ["string", "boolean", "integer"]}},

@@ -39,6 +39,7 @@ VALUES: dict[str, list[Any]] = {
     "quota.lowWater": ["1GiB"],
     "proxy.https": ["http://user:word@proxy:3128", "proxy:3128"],
     "hub.endpoint": ["https://hub.example/path", "https://user@hub.example"],
+    "s3.endpoints": [["https://s3.amazonaws.com", "http://*.store.example:9000"], ["store.example"], ["https://store.example/bucket"]],
     "fetch.stores": [["https://bucket.example/a"], ["s3://bucket"]],
     "hydrate.whole": [
         ["*", "r.example/a-*", "localhost/a", "hf://Org/*", "docker.io/ngin*"], ["team/*"], ["r.example/a:1"], "docker.io/nginx",
@@ -51,7 +52,8 @@ VALUES: dict[str, list[Any]] = {
     "cluster.zone": ["a\nb"],
     "preheat.images": [
         ["oci://r.example/a:1", "docker://nginx", "hf://org/model@main?include=*.json", "R.example/a@sha256:" + "0" * 64],
-        ["r.example/App"], ["r.example/a@sha256:0"], [{"image": "r.example/a", "nodeSelector": {"pool": "a b"}}],
+        ["s3://bucket/a%20b?include=*.json"], ["r.example/App"],
+        ["r.example/a@sha256:0"], [{"image": "r.example/a", "nodeSelector": {"pool": "a b"}}],
     ],
     "registries": [
         {"r.example:5000": {"mirrors": ["m.example/cache/"], "username": "a", "passwordFile": "/a"}, "[::1]": {"plainHTTP": True}},

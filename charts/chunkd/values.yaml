@@ -144,6 +144,14 @@ hub:
   # names it. See docs/use/hub-service.md.
   service: false
 
+s3:
+  # -- Secret in this namespace with the nodes' own `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, for preheating
+  # `s3://` references. It grants pods no access to volumes. Agents read it when they start.
+  secret: ""
+  # -- Have the kubelet give the CSI driver a token of each pod's service account, so that a volume can name a
+  # `roleArn`. See docs/use/buckets.md.
+  serviceAccountTokens: false
+
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
   # null, it is on with `containerd.defaultSnapshotter`, `csi.enabled` or `retain.size`. Requires `certificates.mode` `auto`, `issuer`,

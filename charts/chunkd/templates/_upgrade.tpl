@@ -11,6 +11,7 @@ release are repeated here. scripts/check-chart fails if one that affects the out
 {{- end -}}
 {{- $_ := set .Values "preheat" (.Values.preheat | default dict) -}}
 {{- $_ := set .Values "hub" (.Values.hub | default dict) -}}
+{{- $_ := set .Values "s3" (.Values.s3 | default dict) -}}
 {{- $_ := set .Values "csi" (mergeOverwrite (dict "progressSeconds" 60) (.Values.csi | default dict)) -}}
 {{- $mirror := dict "hostsDir" "/etc/containerd/certs.d" "containerdRoot" "/var/lib/containerd" "port" 471
     "laterHostsDirs" (list "/etc/docker/certs.d") -}}

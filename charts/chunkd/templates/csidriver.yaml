@@ -16,6 +16,10 @@ spec:
   attachRequired: false
   # The driver logs which pod mounted which digest.
   podInfoOnMount: true
+  {{- if .Values.s3.serviceAccountTokens }}
+  # A day, as for EKS's own pods, so that lazy reads can still renew their session long after the mount.
+  tokenRequests: [{audience: sts.amazonaws.com, expirationSeconds: 86400}]
+  {{- end }}
   # Volumes are read-only, so the kubelet must not try to change their group.
   fsGroupPolicy: None
 {{- end }}

@@ -171,6 +171,10 @@ spec:
             - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
             {{- end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
+          {{- with and (not $isMirror) .Values.s3.secret }}
+          # A missing Secret must not keep the agent from serving reads.
+          envFrom: [{secretRef: {name: {{ quote . }}, optional: true}}]
+          {{- end }}
           securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
           resources: {{- toYaml .Values.agent.resources | nindent 12 }}
           ports:
