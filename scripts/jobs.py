@@ -199,6 +199,7 @@ LONG = [
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
     *from_releases("layers-upgrade", PYTEST + '/layers/test_upgrade.py --previous "$(Tests/Chaos/previous {commit})"'),
+    Job("buckets", 220, f"{PYTEST}/buckets -m long", ROOT, downloads=True),
     Job("model-loaders", 260, f"{PYTEST}/models -m long", ROOT, downloads=True),
     Job("hub-histories-long", 1000, f"{PYTEST}/hub_histories -m long --seconds 900", FANOTIFY, downloads=True),
     Job("peers", 150, f"{PYTEST}/test_peers.py --deselect={FAST_PEERS}", ROOT),
@@ -232,6 +233,7 @@ LONG = [
     Job("installer-storage", 350,
         f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk gets_hard_links clones "
         "awaits_copies heals_host", ROOT),
+    Job("kubernetes-buckets", 200, "cluster/kubernetes/test buckets", ROOT, downloads=True),
     Job("kubernetes-models", 400, "cluster/kubernetes/test models", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
     *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),

@@ -12,7 +12,7 @@ import urllib.request
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import rig
 from rig.stand_ins.hub import Hub
@@ -141,7 +141,7 @@ class Cluster(contextlib.ExitStack):
         self.client_environment = self.environment | {"HF_ENDPOINT": ENDPOINT} | {
             f"HF_HUB_DISABLE_{name}": "1" for name in ("XET", "TELEMETRY", "UPDATE_CHECK", "PROGRESS_BARS")}
 
-    def __enter__(self) -> "Cluster":
+    def __enter__(self) -> Self:
         settings = Path(rig.WORK, "settings.yaml")
         settings.write_text(f"hub.endpoint: {ENDPOINT}\n{self.settings}\n")
         self.callback(self.take_down)
