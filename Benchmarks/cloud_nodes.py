@@ -11,6 +11,8 @@ from pathlib import Path
 import rig
 from bench import Bench, Image
 from rig import images
+from rig.cri import Containerd
+from rig.memory_registry import MemoryRegistry
 from runtime import Runtime
 from testbed import SCRIPTS, Testbed
 
@@ -73,6 +75,17 @@ def fastest_path() -> str:
     if not shutil.which("igzip") or os.environ.get("CONTAINERD_DISABLE_IGZIP"):
         raise rig.Failed("the baseline needs igzip: run make deps, and unset CONTAINERD_DISABLE_IGZIP")
     return str(rig.run(SCRIPTS / "kubernetes/programs", "erofs").strip())
+
+
+class FastestContainerd(Containerd):
+    """The baseline outside a testbed."""
+
+    def __init__(self, directory: Path, registry: MemoryRegistry) -> None:
+        super().__init__(directory, registry)
+        self.snapshotter, self.prefix = "erofs", ["env", f"PATH={fastest_path()}:{os.environ['PATH']}"]
+        config = FASTEST.format(directory=directory, snapshotter="erofs", discards_layers="false", pause=self.pause.reference)
+        config = config.replace(f"{directory}/containerd.sock", str(self.socket))
+        self.config.write_text(config.replace("cni.conf_dir", f'cni.bin_dirs = ["{directory}/cni"]\ncni.conf_dir'))
 
 
 class CloudRuntime(Runtime):

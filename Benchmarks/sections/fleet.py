@@ -15,6 +15,7 @@ import history
 import hosts
 import rig
 from bench import Bench
+from cloud_nodes import FastestContainerd
 from history import FILES_READ, NODES, Build
 from report import Run
 from rig.cri import TIMEOUT, Containerd
@@ -36,7 +37,7 @@ def missing_bytes(image: Image, held: Iterable[Image]) -> int:
 
 
 class Rollouts:
-    """Runs builds on containerds with overlayfs."""
+    """Runs builds on the fastest containerd."""
 
     def __init__(self, registry: MemoryRegistry, directory: Path) -> None:
         self.registry, self.directory = registry, directory
@@ -45,11 +46,14 @@ class Rollouts:
         self.counts = {"failed_pulls": 0, "failed_reads": 0, "wrong_files": 0}
 
     def add(self, place: int) -> None:
-        self.runtimes[place] = Containerd(self.directory / f"overlayfs-{place}", self.registry).__enter__()
+        self.runtimes[place] = FastestContainerd(self.directory / f"containerd-{place}", self.registry).__enter__()
 
     def remove(self, place: int) -> None:
         self.runtimes.pop(place).stop()
-        shutil.rmtree(self.directory / f"overlayfs-{place}")
+        # The erofs snapshotter leaves its layers mounted.
+        for point in rig.mounts_beneath(str(self.directory / f"containerd-{place}")):
+            rig.run("umount", point)
+        shutil.rmtree(self.directory / f"containerd-{place}")
 
     def run(self, place: int, build: Build) -> float:
         """The time from the pull to the first output."""
