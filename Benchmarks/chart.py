@@ -1,5 +1,6 @@
 """Draws docs/performance.svg."""
 
+from dataclasses import replace
 from html import escape
 
 import rows
@@ -9,11 +10,11 @@ WIDTH, MARGIN, BARS_LEFT, LONGEST_BAR, BAR_HEIGHT = 760, 20, 340, 270, 14
 BASELINE, CHUNKD, TEXT, MUTED = "#8c959f", "#0969da", "#1f2328", "#59636e"
 # The title, the baseline's name and the rows.
 PANELS = [
-    ("Time from pull to first output, beside the fastest containerd", "containerd",
-     [row for case in rows.CLOUD_CASES for row in case.starts("fanotify")]),
-    ("Registry traffic, eight new nodes at once", "overlayfs", rows.EIGHT_NODES[::2]),
-    ("Time to get a model", "hf download", rows.MODELS),
-    ("Costs", "overlayfs", [rows.EIGHT_SERVICES, rows.FROM_A_PEER]),
+    ("Time from pull to first output of a large image", "containerd", rows.TORCH.starts("fanotify")),
+    ("The same for a small image", "containerd", rows.NODE.starts("fanotify")),
+    ("Cost: CPU time of the first pull, with the indexer", "containerd",
+     [replace(rows.PYTHON.starts("fanotify")[0], title="Python", key="cpu_seconds")]),
+    ("Cost: network traffic", "containerd", [rows.FROM_A_PEER]),
 ]
 
 

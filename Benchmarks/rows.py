@@ -123,7 +123,10 @@ class CloudCase:
 PYTHON = CloudCase("Python", "python")
 TORCH = CloudCase("PyTorch", "torch")
 TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
-CLOUD_CASES = [CloudCase("Node.js", "node"), CloudCase("JVM", "jvm"), PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
+NODE, JVM = CloudCase("Node.js", "node"), CloudCase("JVM", "jvm")
+CLOUD_CASES = [NODE, JVM, PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
+# The README's starts.
+HEADLINES = {"PyTorch with CUDA (3 GB)": TORCH, "Python with SciPy": PYTHON, "a JVM": JVM, "Node.js": NODE}
 CLOUD_ENGINES = ["fanotify", "loop"]
 
 
@@ -162,7 +165,15 @@ LARGE_MODELS = [
         FINE_COPIES),
     Row("`resolve` calls per file, with URLs that are bound to a range", "large-model", "20 GB", "calls", COUNT),
     Row("Peak memory of the daemons for 20 GB", "large-model", "memory", "peak_bytes", MIB),
+    Row("The same for 20 GB from a bucket", "bucket-memory", "memory", "peak_bytes", MIB),
     Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES),
+]
+BUCKETS = [
+    *(Row(f"{title}, beside {rival}", "buckets", f"{sample} {name}")
+      for sample, title in {"first": "First node", "later": "Later node", "eight": "Eight new nodes at once"}.items()
+      for name, rival in {"kserve": "KServe", "runai": "Run:ai"}.items()),
+    Row("Traffic from the bucket for eight nodes, beside KServe", "buckets", "eight kserve", "copies", COPIES),
+    Row("Traffic from the bucket for a second mount on a node, beside KServe", "buckets", "second pod kserve", "bytes", MIB),
 ]
 READS = [
     Row("Complete image: read every file from disk", "reads", "complete"),
@@ -266,13 +277,14 @@ MAIN_TABLES = {
     "slow-links": ("chunkd", "containerd", [SLOW_LINKS]),
     "builds": ("chunkd", "overlayfs", BUILDS),
     "models": ("chunkd", "`hf download`", MODELS),
+    "buckets": ("chunkd", "Without chunkd", BUCKETS),
     "costs": ("chunkd", "overlayfs", COSTS),
 }
 # The same for docs/reference/results.md.
 FURTHER_TABLES = {
     "skeletons": ("With skeletons", "Without", SKELETONS),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
-    "fleet": ("chunkd", "overlayfs", FLEET),
+    "fleet": ("chunkd", "containerd", FLEET),
     "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),
     "retention": ("chunkd", "containerd alone", RETENTION),
     "holders": ("Four holders", "One holder", [Row("Mount and read a 1 GB model", "retained-model", "read")]),

@@ -21,6 +21,13 @@ from sections.large_model import memory
 
 SIZE, SHARDS, NODES = 4 * 10**9, 4, 8
 READ = 'cat "$0"/* >/dev/null'
+RIVAL_SETTINGS = {
+    "AWS_EC2_METADATA_DISABLED": "true", "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING": "0",
+    # Run:ai's default buffer would hold the whole model, and eight of those exceed this machine's memory.
+    "RUNAI_STREAMER_MEMORY_LIMIT": str(1 << 30),
+    # Hundreds of connections share the link, and some of them starve for longer than the default timeouts.
+    "S3_READ_TIMEOUT": "600", "S3_CONNECT_TIMEOUT": "600", "RUNAI_STREAMER_S3_REQUEST_TIMEOUT_MS": "600000",
+}
 # Each imports its libraries before it reports that it is ready. That time is not counted.
 KSERVE = """
 import pathlib, sys
@@ -81,7 +88,9 @@ class BucketCluster(Cluster):
         with ThreadPoolExecutor(len(nodes)) as pool:
             list(pool.map(action, nodes))
         sent = self.sent_bytes() - before
-        return {"seconds": round(time.monotonic() - start, 2), "copies": round(sent / SIZE, 4), "bytes": sent}
+        run = {"seconds": round(time.monotonic() - start, 2), "copies": round(sent / SIZE, 4), "bytes": sent}
+        rig.say(f"{len(nodes)} of {NODES} nodes: {run}")
+        return run
 
     def mount(self, node: Node, reference: str) -> Path:
         target = node.mount_point()
@@ -98,9 +107,7 @@ class BucketCluster(Cluster):
     @contextlib.contextmanager
     def rival(self, name: str, code: str, reference: str, node: Node) -> Iterator[Callable[[], None]]:
         target = node.directory / "download"
-        # Run:ai's default buffer would hold the whole model, and eight of those exceed this machine's memory.
-        variables = self.variables | {"PYTHONPATH": str(self.tools / "rivals" / name), "AWS_EC2_METADATA_DISABLED": "true",
-                                      "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING": "0", "RUNAI_STREAMER_MEMORY_LIMIT": str(1 << 30)}
+        variables = self.variables | RIVAL_SETTINGS | {"PYTHONPATH": str(self.tools / "rivals" / name)}
         command = node.client(self.tools / "loaders/bin/python3", "-c", code, reference, target, SIZE, **variables)
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             def load() -> None:

@@ -40,7 +40,8 @@ class Store(contextlib.ExitStack):
         # Its parts talk through sockets with fixed names in /tmp, so two stores would join each other.
         private = ["unshare", "--mount", "sh", "-ec", 'mount -t tmpfs tmpfs /tmp; exec "$@"', "sh"]
         options = [f"-dir={self.directory}", f"-ip={self.host}", "-volume.port=8081", "-volume.max=200", "-master.volumeSizeLimitMB=4096",
-                   "-master.telemetry=false", "-s3", f"-s3.port={PORT}", f"-s3.config={self.directory}/s3.json"]
+                   "-master.telemetry=false", "-s3", f"-s3.port={PORT}", f"-s3.config={self.directory}/s3.json",
+                   "-idleTimeout=600", "-s3.idleTimeout=600"]
         self.process = self.enter_context(subprocess.Popen(
             [*private, self.tools / "bin/weed", "server", *options],
             env={"HOME": str(self.directory)}, cwd=self.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log))

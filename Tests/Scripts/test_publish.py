@@ -69,7 +69,7 @@ class Publish(unittest.TestCase):
             self.assertIn(f"| {title} | `loop` | 30.00 s (20.00–40.00) | 60.00 s | 0.50 | 100.00 s | 2 |", text)
         section["samples"] = {"first": samples, "second": samples[:1]}
         (self.results / "cloud-torch-fanotify.json").write_text(json.dumps(section))
-        self.assertIn("first and second node | 30.00 and 20.00 s | 60.00 s with the fastest containerd |", self.publish()[0])
+        self.assertIn("first and second node | 30.00 and 20.00 s | 60.00 s |", self.publish()[0])
 
     def test_the_offload_result_names_its_builds_and_what_is_computed(self) -> None:
         def save(name: str, **run: float) -> None:
@@ -78,16 +78,11 @@ class Publish(unittest.TestCase):
             (self.results / f"{name}.json").write_text(json.dumps(section))
 
         save("fleet-retained", builds=40, copies=1.1, unretained_copies=2, of_best=1.08, from_holders_percent=97, granted_without_access=0)
-        save("fleet-ample", builds=20, copies=1.01)
-        save("fleet-nights", builds=100, copies=3)
         text, _ = self.publish()
-        self.assertIn("40 builds, with retention and a full budget, when the workers scale to zero every night | 1.10 copies | 20.00", text)
-        self.assertIn("| The same with a budget that never fills, over 20 builds | 1.01 copies |", text)
-        self.assertIn("causes 1.08 times the least possible traffic, and 97 % of the morning's starts", text)
+        self.assertIn("over 40 builds, if workers scale to zero every night | 1.10 copies | 20.00", text)
+        self.assertIn("containerd's\ntraffic is computed", text)
         self.assertIn("| Those that succeed | 0 |", text)
-        self.assertIn("| The same without retention, at best (computed) | 2.00 copies |", text)
-        save("fleet-nights", builds=40, copies=2.1)
-        self.assertIn("| The same without retention | 2.10 copies | 20.00 copies |", self.publish()[0])
+        self.assertRegex(text, r"without retention \(computed\) \| 2.00 copies")
 
     def test_it_needs_no_results(self) -> None:
         shutil.rmtree(self.results)
