@@ -74,12 +74,15 @@ cluster_forms() {
     local n
     for n in "${nodes[@]}"; do within 180 sees_all "$n" || fail "node $n does not see the others: $(agent "$n" peers)"; done
 }
+engine_metric() { metrics "$1" | grep '^chunkd_engine_info{.* 1$'; }
 # runs_its_engine NODE. On a kernel that rules out the engine, the scenarios go on and the run counts as skipped.
 runs_its_engine() {
     local wanted found
     wanted=$(engine_of "$1")
     [ -n "$wanted" ] || return 0
-    found=$(metrics "$1" | grep '^chunkd_engine_info{.* 1$') || fail "node $1 reports no engine"
+    # An agent that has just started reads chunkgate's counters a few seconds later.
+    within 30 engine_metric "$1" >/dev/null || fail "node $1 reports no engine"
+    found=$(engine_metric "$1")
     [[ $found != *"engine=\"$wanted\""* ]] || return 0
     case $wanted in
     fanotify) kernel_is_before 6.14 || [[ $found != *'defect="none"'* ]] ;;
