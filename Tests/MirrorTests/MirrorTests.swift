@@ -180,8 +180,9 @@ import Testing
             let status = try? await rig.blob(1, of: image).head.status
             #expect(status == nil || status == 502)
             #expect(await Wait.eventually(.seconds(20)) { rig.mirrorMetrics.failures["wrong_bytes"].value == 1 })
-            #expect(
-                try Directory.names(rig.directory + "/blobs") == [] && Directory.names(rig.directory + "/new") == [])
+            // The unfinished file goes with the last task of the download.
+            #expect(await Wait.eventually(.seconds(20)) { (try? Directory.names(rig.directory + "/new")) == [] })
+            #expect(try Directory.names(rig.directory + "/blobs") == [])
             #expect(try await rig.blob(1, of: image).head.status == 404, "containerd goes on to the registry at once")
         }
     }
