@@ -59,7 +59,7 @@ class Publish(unittest.TestCase):
     def test_a_rollout_appears_once_any_of_its_sections_is_measured(self) -> None:
         for path in self.results.glob("cloud-*.json"):
             path.unlink()
-        self.assertNotIn("fastest containerd", self.publish()[0])
+        self.assertNotRegex(self.publish()[0], "## Beside the fastest containerd|## Rollouts|first and second node")
         samples = [{"chunkd": {"seconds": seconds, "image_bytes": 1 << 30}, "baseline": {"seconds": 60}, "default": default}
                    for seconds, default in [(20, {"seconds": 100}), (40, None)]]
         section = {"machine": "m", "chunkd": "c", "containerd": "2.1", "pigz": "2", "samples": {"first": samples}}
