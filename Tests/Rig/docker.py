@@ -69,10 +69,10 @@ class Docker:
     def run(self, image: str, script: str) -> str:
         return self("run", "--rm", "--network", "none", image, "/bin/sh", "-ec", script)
 
-    def build(self, name: str, dockerfile: str) -> None:
+    def build(self, name: str, dockerfile: str, *options: str) -> None:
         with tempfile.TemporaryDirectory(dir=self.directory) as context:
             Path(context, "Dockerfile").write_text(dockerfile)
-            self("build", "--quiet", "--network", "none", "--provenance=false", "--tag", name, context)
+            self("build", "--quiet", "--network", "none", "--provenance=false", "--tag", name, *options, context)
 
     def layers(self, name: str) -> list[list[tuple[object, ...]]]:
         """The entries of each layer as `docker save` has them, without their times."""

@@ -83,7 +83,11 @@ def test_nearly_full_disk(scene):
         rig.run("sync", "--file-system", host.state)
         rig.run("fallocate", "-l", shutil.disk_usage(host.state).free - 60 * MEBIBYTE, host.state / "filler")
         steps = ["chown app /srv/large", "mv /srv/large /opt", "sha256sum /opt/large >/opt/sum"]
-        daemon.build("built", "\nRUN ".join([f"FROM {base.reference}", *steps]))
+        dockerfile = "\nRUN ".join([f"FROM {base.reference}", *steps])
+        # Docker's export unpacks the file twice, with any snapshotter, so it waits until there is room.
+        daemon.build("built", dockerfile, "--output", "type=cacheonly")
         assert shutil.disk_usage(host.state).free > 32 * MEBIBYTE
+        (host.state / "filler").unlink()
+        daemon.build("built", dockerfile)
         assert daemon.run("built", "cat /opt/sum").split()[0] == hashlib.sha256(content).hexdigest()
         assert SLOW in host.log("chunkgate")
