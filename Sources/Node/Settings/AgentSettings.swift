@@ -276,7 +276,7 @@ package struct AgentSettings: Equatable, Sendable {
     package var hostsDirectory: String = ""
     package var credentials: Credentials = Credentials()
     package var hub: Hub = Hub()
-    package var s3: Buckets = Buckets()
+    package var s3 = Buckets()
     package var proxy = Proxy()
     package var hydrate = Hydrate()
     package var trace = Trace()

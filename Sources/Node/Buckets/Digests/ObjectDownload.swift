@@ -37,7 +37,7 @@ final class ObjectDownload: Sendable {
             count: Int((size + Self.rangeSize - 1) / Self.rangeSize), first: Int(done / Self.rangeSize), guaranteed: 1,
             extra: extra
         ) { number in
-            let start: UInt64 = UInt64(number) * Self.rangeSize
+            let start = UInt64(number) * Self.rangeSize
             let range: Range<UInt64> = start..<min(size, start + Self.rangeSize)
             let bytes: Monitor<[UInt8]> = Monitor([])
             bytes.withLock { $0.reserveCapacity(range.count) }

@@ -24,7 +24,7 @@ package struct ObjectListing: Sendable {
 
     /// Returns the token of the next page; nil after the last one.
     package mutating func add(page bytes: [UInt8]) throws(OCISpecError) -> String? {
-        guard let page: XMLText = XMLText(bytes[...]).elements("ListBucketResult").first,
+        guard let page = XMLText(bytes[...]).elements("ListBucketResult").first,
             let isTruncated: Bool = page["IsTruncated"].flatMap({ Bool($0.lowercased()) })
         else { throw Self.malformed("it is not the listing of a bucket. Check the endpoint") }
         let isEncoded: Bool = page["EncodingType"] == "url"
