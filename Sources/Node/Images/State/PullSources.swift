@@ -113,8 +113,8 @@ package final class PullSources {
         if keepsCredentials {
             if outage.wasOver(at: .now - Self.age(beganAt)) { return nil }
             await load()
-            let known = Set(sourceTable.pulls.filter { $1.isActive && mayHave(pull.chain, $0) }.keys.map(\.repository))
-            unseen.images.removeAll { known.contains($0?.name ?? "") }
+            let seen = sourceTable.pulls.filter { $1.isActive && mayHave(pull.chain, $0) }.keys
+            unseen.remove(seen: seen.map(\.repository))
         }
         return unseen.images.isEmpty ? nil : unseen
     }

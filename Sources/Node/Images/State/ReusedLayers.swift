@@ -32,14 +32,27 @@ package struct ReusingPull: Sendable {
         self.chain = chain
         self.source = source
         let registry: String = source.registry
-        let host: Substring =
-            registry.hasPrefix("[") ? registry.dropFirst().prefix { $0 != "]" } : registry.prefix { $0 != ":" }
+        let host: Substring = Self.host(of: registry[...])
         let named: [Reference?] = repositories.prefix(Self.maxRepositories).map { name in
             let full: String = name.hasPrefix("\(host)/") ? "\(registry)\(name.dropFirst(host.count))" : name
             return try? Reference(full).byDigest(manifest)
         }
         images = named.filter { $0?.name != source.name }
         if repositories.count > Self.maxRepositories { images.append(nil) }
+    }
+
+    /// Removes the repositories whose pulls the mirror has seen. Ports are ignored, since the pull's are only assumed.
+    mutating func remove(seen repositories: [String]) {
+        func withoutPort(_ name: String) -> String {
+            let registry: Substring = name.prefix { $0 != "/" }
+            return "\(Self.host(of: registry))\(name[registry.endIndex...])"
+        }
+        let seen = Set(repositories.map(withoutPort))
+        images.removeAll { $0.map { seen.contains(withoutPort($0.name)) } ?? false }
+    }
+
+    private static func host(of registry: Substring) -> Substring {
+        registry.hasPrefix("[") ? registry.dropFirst().prefix { $0 != "]" } : registry.prefix { $0 != ":" }
     }
 }
 
