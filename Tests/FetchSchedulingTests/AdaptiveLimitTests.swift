@@ -164,6 +164,25 @@ import Testing
         #expect(rig.scheduler.roundTrip(for: rig.blob).chunks == chunks)
     }
 
+    @Test func smallReadsFromADistantRegistryBringNeighborsUntilItsBandwidthIsKnown() {
+        var rig = Rig()
+        rig.measure(latency: 20, rate: 5e6, times: 4)
+        #expect(rig.scheduler.roundTrip(for: rig.blob) == .negligible)
+        #expect(rig.scheduler.roundTrip(aroundMissIn: rig.blob).chunks == 1)
+        var (fast, slow) = (rig, rig)
+        fast.measure(latency: 20, rate: 125e6)
+        #expect(fast.scheduler.roundTrip(aroundMissIn: rig.blob).chunks == 4)
+        slow.want(0..<2)
+        slow.stream(latency: 20, rate: 12e6, time: 80)
+        #expect(slow.scheduler.roundTrip(aroundMissIn: rig.blob) == .negligible)
+    }
+
+    @Test func smallReadsFromANearRegistryBringNoNeighbors() {
+        var rig = Rig()
+        rig.measure(latency: 5, rate: 5e6, times: 8)
+        #expect(rig.scheduler.roundTrip(aroundMissIn: rig.blob) == .negligible)
+    }
+
     @Test func aNearbyCacheThatMissesIsDistant() {
         var rig = Rig()
         for latency in [5, 7, 65, 60, 80, 62, 70, 60, 75, 66] { rig.measure(latency: latency, rate: 125e6) }

@@ -129,6 +129,19 @@ extension FetchScheduler {
         return RoundTrip(link, layout)
     }
 
+    /// The same for the neighbors of a miss. Reads of small files never show that a distant registry is fast, so until
+    /// its bandwidth is known, a miss brings enough neighbors to measure it.
+    package func roundTrip(aroundMissIn blob: BlobID) -> RoundTrip {
+        let measured: RoundTrip = roundTrip(for: blob)
+        guard measured == .negligible, let layout: BlobLayout = layouts[blob], let route: BlobRoute = routes[blob],
+            route.peers == nil, let number: Int = route.registry?.number,
+            meters[.registry(number)]?.knowsBandwidth == false,
+            rates.bytesPerSecond(DownloadRates.Kind(rank: .readAhead, isRegistry: true)) == nil,
+            estimate(for: blob).distance >= LinkEstimate.shortestDistance
+        else { return measured }
+        return RoundTrip(bytes: LinkMeter.probeBytes, of: layout)
+    }
+
     /// Whether background work on this blob would delay blocked readers.
     package func pausesBackground(of blob: BlobID) -> Bool { urgentDemand > 0 && !estimate(for: blob).isFar }
 
@@ -152,7 +165,7 @@ extension FetchScheduler {
     mutating func noteProgress(_ list: [RangeSample], _ now: Duration) {
         guard limits.adapts else { return }
         measurePeers(list, now)
-        var samples: [MeteredLink: (rate: Double, isLong: Bool)] = [:]
+        var samples: [MeteredLink: (rate: Double, bytes: Int, isLong: Bool)] = [:]
         for progress in list {
             guard let range: Range = ranges[progress.id] else { continue }
             ranges[progress.id]?.hasAnswered = true
@@ -167,12 +180,14 @@ extension FetchScheduler {
                 }
                 let start: Duration = min(progress.firstByte, range.begun + (meters[link]?.longestSetup ?? .zero))
                 let time: Duration = max(now - start, LinkMeter.shortestSample)
-                samples[link, default: (0, false)].rate += Double(progress.bytes) / (time / .seconds(1))
+                samples[link, default: (0, 0, false)].rate += Double(progress.bytes) / (time / .seconds(1))
+                samples[link]?.bytes += progress.bytes
                 if time >= LinkMeter.longSample { samples[link]?.isLong = true }
             }
         }
         for (link, sample) in samples {
-            meters[link, default: LinkMeter()].noteRate(sample.rate, isLong: sample.isLong, now: now)
+            meters[link, default: LinkMeter()]
+                .noteRate(sample.rate, bytes: sample.bytes, isLong: sample.isLong, now: now)
         }
         if meters.count > Self.maxMeters {
             let used: Set<NodeName> = Set(ranges.values.compactMap(\.source.peer))

@@ -8,6 +8,8 @@ package struct LinkEstimate: Equatable, Sendable {
     package static let assumedBandwidth: Double = 12.5e6
     package static let unmeasured: LinkEstimate = LinkEstimate(latency: .zero, bandwidth: assumedBandwidth)
 
+    /// A nearer source is never far.
+    static let shortestDistance: Duration = .milliseconds(10)
     /// Round trips' worth of data to keep in flight. A request then waits for a sixth of its time.
     private static let roundTrips: Double = 6
     /// A longer time to the first byte is an overloaded source or a token request, which more requests do not hide.
@@ -51,6 +53,7 @@ package struct LinkEstimate: Equatable, Sendable {
     /// Whether a blocked reader waits for the round trip rather than for its bytes, and so leaves the link idle.
     /// A short round trip needs a margin, because a traffic shaper's burst can double the measured bandwidth.
     package var isFar: Bool {
-        distance >= .milliseconds(10) && bandwidthDelayBytes >= (distance < .milliseconds(25) ? 1 << 20 : 512 << 10)
+        distance >= Self.shortestDistance
+            && bandwidthDelayBytes >= (distance < .milliseconds(25) ? 1 << 20 : 512 << 10)
     }
 }

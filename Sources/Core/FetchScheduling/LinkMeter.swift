@@ -4,6 +4,8 @@ struct LinkMeter {
     static let shortestSample: Duration = .milliseconds(10)
     /// A request that has streamed for this long was limited by the link and not by its own length.
     static let longSample: Duration = .milliseconds(50)
+    /// Requests with so many bytes in all can show that a link is fast. Fewer end before `shortestSample`.
+    static let probeBytes: Int = 512 << 10
     /// The time constant with which the bandwidth follows lower samples.
     private static let decay: Duration = .seconds(1)
     /// The unit of time for recovery after throttling.
@@ -17,6 +19,8 @@ struct LinkMeter {
     private var slower: [Duration] = []
     private var distances = DistanceMeter()
     private var bandwidth: Double = LinkEstimate.assumedBandwidth
+    /// False while all requests were too short to show the bandwidth, which may then be far above the estimate.
+    private(set) var knowsBandwidth: Bool = false
     private(set) var lastSample: Duration = .zero
     private var throttled: (at: Duration, requests: Int)?
 
@@ -48,7 +52,8 @@ struct LinkMeter {
     }
 
     /// Takes the sum of the open requests' average rates. Averages do not jump when a paused request drains its socket.
-    mutating func noteRate(_ rate: Double, isLong: Bool, now: Duration) {
+    mutating func noteRate(_ rate: Double, bytes: Int, isLong: Bool, now: Duration) {
+        if isLong || bytes >= Self.probeBytes { knowsBandwidth = true }
         if rate > bandwidth {
             bandwidth = rate
         } else if isLong {

@@ -13,13 +13,18 @@ package struct RoundTrip: Sendable, Equatable {
     package init(chunks: Int) { self.chunks = chunks }
 
     package init(_ link: LinkEstimate, _ layout: BlobLayout) {
+        self.init(bytes: link.isFar ? link.bandwidthDelayBytes : 0, of: layout)
+    }
+
+    /// - Parameter bytes: on the wire.
+    init(bytes: Int, of layout: BlobLayout) {
         let count: Int = layout.index.count
-        guard link.isFar, count > 0 else {
+        guard bytes > 0, count > 0 else {
             self = .negligible
             return
         }
         let stored: Double = max(
             Double(layout.storedRange(of: 0..<count).count), Double(layout.index.rawSize) / Self.maxCompression)
-        chunks = Int(min(Double(link.bandwidthDelayBytes) / (stored / Double(count)), Double(Int32.max)))
+        chunks = Int(min(Double(bytes) / (stored / Double(count)), Double(Int32.max)))
     }
 }

@@ -263,7 +263,8 @@ package final class FetchEngine {
         let roundTrip: RoundTrip = mayGuess ? scheduler.roundTrip(for: id) : .negligible
         wantAhead(blobTable[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
         guard isMiss else { return }
-        wantAhead(blobTable[id].readAround(chunk, limits, roundTrip) { scheduler.isPending($0) }, of: id, after: chunk)
+        let around: RoundTrip = mayGuess ? scheduler.roundTrip(aroundMissIn: id) : .negligible
+        wantAhead(blobTable[id].readAround(chunk, limits, around) { scheduler.isPending($0) }, of: id, after: chunk)
     }
 
     private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID, after chunk: Int) {

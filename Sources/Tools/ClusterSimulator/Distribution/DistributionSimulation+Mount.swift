@@ -203,9 +203,8 @@ extension DistributionSimulation {
             guard node.misses.insert(chunk).inserted else { return }
             counts.misses += 1
             perform(.miss(ChunkKey(Self.blob, chunk)), at: node)
-            let roundTrip = roundTrip(at: node)
-            want(node.detector.access(chunk, roundTrip), at: node)
-            let neighbors = node.around.miss(chunk, roundTrip) {
+            want(node.detector.access(chunk, roundTrip(at: node)), at: node)
+            let neighbors = node.around.miss(chunk, node.scheduler.roundTrip(aroundMissIn: Self.blob)) {
                 node.resident[$0] ? .resident : node.scheduler.isPending(ChunkKey(Self.blob, $0)) ? .pending : .absent
             }
             return want(neighbors, at: node)
