@@ -55,7 +55,8 @@ final class Trackers: MountHandler {
 
     /// The lookup before a full download. It asks twice, to find the nodes that begin at the same moment, and waits for
     /// a late tracker if no other has named a node.
-    func seekForDownload(_ ids: [WireID]) async {
+    /// - Parameter isSmall: a further copy from the registry would cost less than the pause before the second question.
+    func seekForDownload(_ ids: [WireID], isSmall: Bool) async {
         let end: Duration = view.now + TrackerSchedule.downloadTimeout
         func ask() async {
             let start: Duration = view.now
@@ -66,9 +67,11 @@ final class Trackers: MountHandler {
             }
         }
         await ask()
-        // If it is cancelled, the result is no longer needed.
-        try? await Task.sleep(for: TrackerSchedule.settling)
-        await ask()
+        if !isSmall, !ids.allSatisfy(view.isCompleteOnPeer) {
+            // If it is cancelled, the result is no longer needed.
+            try? await Task.sleep(for: TrackerSchedule.settling)
+            await ask()
+        }
         await confirm(ids, within: max(TrackerSchedule.trackerTimeout, end - view.now))
     }
 

@@ -98,6 +98,11 @@ package struct PartSet: Sendable {
         }
     }
 
+    /// Whether it is one blob of the size of an image's config.
+    var isSmall: Bool {
+        if kind == .layerPieces, case .pieces(_, let size) = contents { size <= 64 << 10 } else { false }
+    }
+
     /// - Parameter limit: the size of metadata, or its limit. The set knows the size of any other part.
     package func part(_ number: Int, limit: UInt64 = 0) -> PeerPart {
         guard let digest = digest(of: number) else { preconditionFailure("part \(number) has no digest") }

@@ -57,7 +57,7 @@ package final class PartTable: Sendable {
             }
         }
         if ids.isEmpty || areFiles && view.isAlone { return }
-        await trackers.seekForDownload(ids)
+        await trackers.seekForDownload(ids, isSmall: providers.allSatisfy(\.parts.isSmall))
         trackers.seekAgain(ids)
     }
 
