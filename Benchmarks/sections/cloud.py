@@ -138,7 +138,7 @@ def two_nodes(bench: Bench, case: CloudCase, engine: str, programs: str | None =
         try:
             results = roll_out(testbed, bench.real_image(case.image, is_indexed=False), case, engine)
         finally:
-            keep_logs(testbed, case.section(engine))
+            keep_logs(testbed, case.section(engine) + ("-previous" if programs else ""))
     return {name: show(name, run) for name, run in results.items()}
 
 
