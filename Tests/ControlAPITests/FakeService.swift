@@ -53,6 +53,7 @@ final class FakeService: ControlService {
                 ], lastUsedUnixSeconds: 1.5)
         ]
         (stat.images[0].retained, stat.images[0].offeredReferences) = (true, ["r.example/a:2"])
+        stat.images[0].lowerLayersOnly = true
         stat.integrity.quarantined = [QuarantineStat(kind: "image", name: "a", reason: "mismatch")]
         stat.errors = [ReasonCount(reason: "timeout", count: 2)]
         return stat

@@ -20,6 +20,20 @@ import Testing
         #expect(ImagesText.table([image]).contains("r.example/a:1  \(digest.short)  retained"))
     }
 
+    @Test func anUnfinishedPullIsNotCalledComplete() throws {
+        let digest: Digest = try #require(Digest(hex: String(repeating: "ab", count: 32)))
+        let blob = BlobSummary(
+            digest: digest, rawBytes: 1, residentBytes: 1, chunks: 1, residentChunks: 1, fullyCached: true)
+        var image = ImageSummary(
+            manifestDigest: digest, references: ["r/a:1"], mounted: true, tainted: false, pinned: false,
+            quarantined: false, mountPath: "", bootstrapBytes: 0, blobs: [blob])
+        var reply = ExplainReply(
+            subject: "r/a:1", kind: "image", blobs: [], pull: [ExplainedPull(layer: digest, method: "download")])
+        (image.lowerLayersOnly, reply.lowerLayersOnly) = (true, true)
+        #expect(ImagesText.table([image]).contains("mounted, lower layers only"))
+        #expect(ExplainText.text(reply, hasDetails: false).hasPrefix("This node has only the lower layers of r/a:1."))
+    }
+
     @Test func statShowsOneShareFromPeersAndNoInternalCounters() {
         var stat = StatReply()
         stat.gateConnected = true

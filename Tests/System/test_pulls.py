@@ -193,6 +193,21 @@ def test_interrupted_pulls(side):
         side.ctr("leases", "rm", "--sync", lease)
 
 
+def test_status_of_an_unfinished_pull(sides):
+    side = sides[1]
+    image = side.image(side.base(), side.layer("data", LARGE))
+
+    def listed():
+        return [found for found in side.host.control("images")["images"] if image.reference in found["references"]]
+
+    with side.registry.trickling(image.layers[1]):
+        pull = side.begin_pull(image)
+        rig.until(TIMEOUT, "the lower layer is listed", listed)
+        assert listed()[0]["lowerLayersOnly"] and side.host.control("explain", image.reference)["lowerLayersOnly"]
+    pull.result(TIMEOUT)
+    assert "lowerLayersOnly" not in listed()[0] | side.host.control("explain", image.reference)
+
+
 @as_on_overlayfs
 def test_false_name(side):
     """A tenant's config claims the diff ID of another's layer, for a blob that is slow and has other content."""

@@ -173,6 +173,8 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var retained: Bool?
     /// On a holder, further references by which other nodes have used the image. A tag may have moved since.
     package var offeredReferences: [String]?
+    /// True if its pull is still downloading the upper layers, or has ended without them; nil otherwise.
+    package var lowerLayersOnly: Bool?
 
     package init(
         manifestDigest: Digest, references: [String], mounted: Bool, tainted: Bool, pinned: Bool, quarantined: Bool,

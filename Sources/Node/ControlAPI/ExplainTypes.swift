@@ -149,6 +149,8 @@ package struct ExplainReply: Codable, Equatable, Sendable {
     package var pull: [ExplainedPull]?
     /// The time and the sources of that pull; nil unless `stat` lists it.
     package var recentPull: RecentPull?
+    /// True if the image's pull is still downloading the upper layers, or has ended without them; nil otherwise.
+    package var lowerLayersOnly: Bool?
 
     package init(subject: String, kind: String, blobs: [ExplainedBlob], pull: [ExplainedPull]? = nil) {
         self.pull = pull

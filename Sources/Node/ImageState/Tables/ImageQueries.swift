@@ -81,13 +81,20 @@ package struct ImageQueries {
         let byDigest = Dictionary(records.map { ($0.manifest, $0) }, uniquingKeysWith: { first, _ in first })
         return images.sorted { $0.manifest < $1.manifest }.map { info in
             let record = byDigest[info.manifest]
-            return ImageSummary(
+            var summary = ImageSummary(
                 manifestDigest: info.manifest, references: record?.references ?? [], mounted: info.mounted,
                 tainted: info.tainted, pinned: record?.isPinned ?? false,
                 quarantined: info.blobs.contains { quarantined.contains($0.digest) }, mountPath: info.path,
                 bootstrapBytes: info.bootstrapSize, blobs: info.blobs.map(Self.summary),
                 lastUsedUnixSeconds: record?.lastUsed)
+            if hasOnlyLowerLayers(info.manifest) { summary.lowerLayersOnly = true }
+            return summary
         }
+    }
+
+    /// Whether a pull for containers is still downloading the upper layers, or has ended without them.
+    package func hasOnlyLowerLayers(_ image: Digest) -> Bool {
+        table.unfinished.contains(image) && table.states[image]?.info.isPartial == true
     }
 
     private static func summary(_ blob: GateProtocol.BlobInfo) -> BlobSummary {
@@ -101,9 +108,10 @@ package struct ImageQueries {
 
     /// The path of a file that has data in a chunk; nil when none has, or when that cannot be found out.
     package func file(in chunk: Int, of key: BlobKey) async -> String? {
-        guard let image: Digest = table.states.images(with: key).first, let state = table.states[image] else {
-            return nil
-        }
+        // A layer has no file system until containerd takes it.
+        guard let image: Digest = table.states.images(with: key).first(where: { !hasOnlyLowerLayers($0) }),
+            let state = table.states[image]
+        else { return nil }
         // A retained image has only a placeholder.
         let usesLayer: Bool = state.info.bootstrapSize < Limits.blockSize
         guard let device = usesLayer ? 1 : state.keys.firstIndex(of: key).map({ $0 + 1 }),

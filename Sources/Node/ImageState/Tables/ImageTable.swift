@@ -47,6 +47,8 @@ package final class ImageTable {
     package var withShare: Set<Digest> = []
     /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
     package var inContainerd: Set<Digest> = []
+    /// The images that were opened with their lower layers during a pull, and have not got the others since.
+    package var unfinished: Set<Digest> = []
 
     package nonisolated init() {}
 

@@ -47,7 +47,9 @@ enum ExplainText {
             return ["A read of this chunk would be served by \(source.source)."]
         }
         var lines: [String] = []
-        if let how: String = method(reply) {
+        if reply.lowerLayersOnly == true, reply.pull?.contains(where: { $0.method == "containerd" }) != true {
+            lines.append("This node has only the lower layers of \(name). Its pull is still running, or was canceled.")
+        } else if let how: String = method(reply) {
             let seconds: Double? = reply.recentPull.flatMap { $0.method == .containerd ? nil : $0.seconds }
             lines.append(
                 "\(name) was pulled \(how)\(seconds.map { ", and was ready after \(Table.seconds($0))" } ?? "").")

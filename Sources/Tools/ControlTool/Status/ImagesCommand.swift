@@ -149,6 +149,7 @@ enum ImagesText {
         if image.quarantined { return "QUARANTINED" }
         let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.fullyCached)
         let use: String = image.mounted ? "mounted" : image.retained == true ? "retained" : "cached"
-        return use + (complete ? ", complete" : "") + (image.pinned ? ", pinned" : "")
+        let extent: String = image.lowerLayersOnly == true ? ", lower layers only" : complete ? ", complete" : ""
+        return use + extent + (image.pinned ? ", pinned" : "")
     }
 }
