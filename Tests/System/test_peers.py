@@ -155,10 +155,15 @@ def test_new_ca_key(cluster):
     def expiry(node):
         return json.loads(cluster.control(node, "peers", "-o", "json"))["certificateExpiresUnixSeconds"]
 
+    def loads(node):
+        return Path(cluster.directory(node), "agent.log").read_text().count("certificate in use")
+
     openssl("req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=new", "-days", 9, "-keyout", "new.key", "-out", "new.crt")
     old, new = cluster.tls(1, "ca.crt").read_text(), Path(rig.WORK, "new.crt").read_text()
+    earlier = {node: loads(node) for node in cluster.nodes}
     for node in cluster.nodes:
         cluster.tls(node, "ca.crt").write_text(old + new)
+    rig.until(30, "every node trusts the new CA", lambda: all(loads(node) > count for node, count in earlier.items()))
     for node in cluster.nodes:
         before = expiry(node)
         key, certificate = (cluster.tls(node, f"node-{node}.{kind}") for kind in ("key", "crt"))
