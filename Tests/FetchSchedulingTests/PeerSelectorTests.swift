@@ -243,6 +243,18 @@ import Testing
         #expect(located.sources == [.registry] + plan.lastResort)
     }
 
+    /// A new node starts just after a zone has vanished, and gossip still lists the nodes of that zone.
+    @Test(arguments: [PeerSelector.Outcome.failed, .stalled])
+    func onlyFailuresThatCostTimeCountAgainstOtherPeers(outcome: PeerSelector.Outcome) {
+        let index = index(5, complete: Array(1...5))
+        let order = order(index)
+        var selector = PeerSelector(own: order[0])
+        for gone in order[1...3] {
+            selector.noteEnded(gone, bytes: 1, of: blob, segment: 0, fetch: false, outcome, now: .zero)
+        }
+        #expect(sources(&selector, index) == (outcome == .failed ? [.peer(order[4], fetch: false)] : []))
+    }
+
     @Test func ofThoseWhoNeverGaveAnythingOnlyOneIsNamed() throws {
         let index = index(20, complete: Array(1...20))
         let order = order(index)

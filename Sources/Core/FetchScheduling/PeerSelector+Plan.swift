@@ -94,7 +94,7 @@ extension PeerSelector {
         let above = above(run, index, now)
         let known = notes[.init(blob: run.blob, segment: run.segment)] ?? SegmentNotes()
         let free = above.filter { !known.isBusy($0, now) }
-        let isWary = troubled.count >= limits.wary
+        let isWary: Bool = isWary
         let suppliers = suppliers(of: run, index, now, planned: planned) { !isWary || isProven($0) }
         // An unknown peer is better than none, but comes after the registry: all nodes below this one would pay for a
         // liar here.
@@ -123,6 +123,15 @@ extension PeerSelector {
         plan.lastResort += trickling
         addReserves(to: &plan, run, known, index, now, chosen: chosen)
         return plan
+    }
+
+    /// Peers that refuse connections have cost no time, and say nothing about the others: their zone may be gone.
+    private var isWary: Bool {
+        guard troubled.count >= limits.wary else { return false }
+        let costly: Int = troubled.count { name in
+            peers[name].map { $0.quarantine != nil || $0.backOffSpan >= limits.stallBackOff } == true
+        }
+        return costly >= limits.wary
     }
 
     /// The time until a peer with the chunk is back from a short interruption: it is busy, or has failed once. Without

@@ -33,7 +33,7 @@ package struct PeerSelector: Sendable {
         package var certain = 0.95
         /// A peer at least this likely to hold the chunk is asked if no parent is free.
         package var likely = 0.5
-        /// Number of peers that lied, stalled or failed from which on only peers that have given something are
+        /// Number of peers that lied, stalled or kept failing from which on only peers that have given something are
         /// believed. Otherwise all nodes would ask a liar that claims to have everything, before their parents.
         package var wary = 3
         /// Throughput of a peer that was never asked, in bytes per second.
