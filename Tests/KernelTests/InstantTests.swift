@@ -18,7 +18,7 @@ struct InstantTests {
     }
 
     enum Instant: CaseIterable, Sendable {
-        /// An event was read, and the journal does not have it.
+        /// An event was read, and the journal does not have its file.
         case readNotRecorded
         /// A chunk is in its file, and its reader waits.
         case writtenNotAnswered
@@ -60,7 +60,7 @@ struct InstantTests {
         death.end()
 
         let second = try gate.connect()
-        if instant == .readNotRecorded { #expect(try second.counters()[.staleDenied] == 1) }
+        #expect(try second.counters()[.staleDenied] == 0)
         // Each waits with an event of its own, and so takes the next free number, that of the dead worker's event among them. No
         // answer to one of them may let the old reader go.
         let late = try (8..<48).map {

@@ -65,6 +65,12 @@ final class Shard: Sendable {
     /// The blob of a file; nil if this shard does not serve it.
     subscript(file: FileIdentity) -> OpenBlob? { blobs.withLock { $0[file] } }
 
+    /// The blobs with these inode numbers; nil if this shard does not serve all of them.
+    func blobs(withInodes inodes: [UInt64]) -> [OpenBlob]? {
+        let served: [UInt64: [OpenBlob]] = blobs.withLock { Dictionary(grouping: $0.values, by: \.blob.inode.inode) }
+        return inodes.allSatisfy { served[$0] != nil } ? inodes.flatMap { served[$0] ?? [] } : nil
+    }
+
     // MARK: Readers
 
     /// Answers a reader or parks it. `since` is nil for one that comes now.

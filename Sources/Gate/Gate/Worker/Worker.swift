@@ -23,7 +23,7 @@ enum Worker {
         // The numbers of unanswered events are reserved before this process opens a file that could take one of them.
         // Those of device files are no descriptors.
         let hasEvents = try supervisor.get(KeptName.requests) == nil
-        let reserved = hasEvents ? try journal.pending().map(\.descriptor) : []
+        let reserved = hasEvents ? try journal.recover() : []
         for number in reserved { try retrying("dup2") { dup2(journalDescriptor, number) } }
         let signals = try Signals(blocking: [SIGTERM, SIGINT, SIGHUP])
         signal(SIGPIPE, SIG_IGN)
@@ -73,6 +73,9 @@ enum Worker {
     private static func settle(_ core: GateCore, _ journal: AccessJournal, _ reserved: [Int32]) throws(SystemError) {
         let leftovers = try JournalLeftovers(journal, hasRequests: !core.engine.needsMarks)
         for loop in core.engine.loops { loop.takeOver(leftovers) }
+        if case let count = core.counters[.staleDenied], count > 0 {
+            core.log.log(.warning, "reads that the last worker had not recorded were denied", ["reads": "\(count)"])
+        }
         let left = Set(leftovers.pending.map(\.descriptor))
         for number in reserved where !left.contains(number) { close(number) }
     }

@@ -51,6 +51,19 @@ package final class Group: Sendable {
         } catch  where error.errno == ENOENT {}
     }
 
+    /// The inode numbers of the files that have a mark.
+    package func markedInodes() throws(SystemError) -> [UInt64] {
+        let path: String = "/proc/self/fdinfo/\(file.descriptor)"
+        let prefix: String = "fanotify ino:"
+        let lines: [Substring] = String(decoding: try readProcFile(path), as: UTF8.self).split(separator: "\n")
+        return try lines.filter { $0.hasPrefix(prefix) }.map { line throws(SystemError) in
+            guard let inode = UInt64(line.dropFirst(prefix.count).prefix { $0 != " " }, radix: 16) else {
+                throw SystemError(EINVAL, "parse", path)
+            }
+            return inode
+        }
+    }
+
     /// One event as read: answer it through `PendingAccess`, never twice.
     package struct Event: Sendable {
         /// The event's descriptor number, by which it is answered.
@@ -61,12 +74,11 @@ package final class Group: Sendable {
         package var range: Range<UInt64>?
     }
 
-    /// Room for eight events of 48 bytes. Reading more at once answers no event faster, and the events of one read are
-    /// lost if the process dies before it has recorded them.
+    /// Room for eight events of 48 bytes. Reading more at once answers no event faster.
     package static let bufferSize = 8 * 48
 
-    /// Waits for events and reads them into `buffer`, which has `bufferSize` bytes; `forEachEvent` takes them out.
-    /// Returns how many bytes were read: none when `Thread.interrupt` ended the wait.
+    /// Waits for events and reads them into `buffer`; `forEachEvent` takes them out. Returns how many bytes were read:
+    /// none when `Thread.interrupt` ended the wait. EINVAL if the next event does not fit.
     package func read(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> Int {
         let count = Glibc.read(file.descriptor, buffer.baseAddress, buffer.count)
         if count >= 0 { return count }

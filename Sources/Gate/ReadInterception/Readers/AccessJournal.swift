@@ -18,6 +18,8 @@ package final class AccessJournal: @unchecked Sendable {
     package let capacity: Int
 
     private static let slotSize = 64
+    /// Where the events begin in a slot that is a read buffer. The rest of the slot has room for one event with a range.
+    private static let bufferOffset: Int = 16
 
     /// An event that was read and not answered.
     package struct Record: Equatable, Sendable {
@@ -44,6 +46,10 @@ package final class AccessJournal: @unchecked Sendable {
             self.since = since
             self.pid = pid
         }
+
+        /// False if the process died before it had identified the event's file.
+        package var isIdentified: Bool { inode != 0 }
+        fileprivate var isBuffer: Bool { device == 0 }
 
         /// A check of the whole record. Older working processes leave `since` and `pid` as they found them, and this
         /// shows whether the two belong to this event.
@@ -93,6 +99,41 @@ package final class AccessJournal: @unchecked Sendable {
         state(record.descriptor).pointee.store(1, ordering: .releasing)
     }
 
+    /// Lends a slot as the buffer for one read of a group, so that the kernel itself puts the event into the journal.
+    /// `number` is the group's descriptor, which no event can have.
+    package func withBuffer<Value>(
+        at number: Int32, shard: Int, _ body: (UnsafeMutableRawBufferPointer) throws(SystemError) -> Value
+    ) throws(SystemError) -> Value {
+        slot(number).initializeMemory(as: UInt8.self, repeating: 0, count: Self.slotSize)
+        note(0, of: shard, at: number)
+        // An older worker takes this for an event, and clears it. Otherwise it could outlive the events it describes.
+        state(number).pointee.store(1, ordering: .sequentiallyConsistent)
+        defer { clear(number) }
+        return try body(buffer(number))
+    }
+
+    private func buffer(_ number: Int32) -> UnsafeMutableRawBufferPointer {
+        UnsafeMutableRawBufferPointer(start: slot(number) + Self.bufferOffset, count: Self.slotSize - Self.bufferOffset)
+    }
+
+    /// Records the events that a dead process had only in its read buffers. Returns the numbers of all pending events.
+    package func recover() throws(SystemError) -> [Int32] {
+        let slots: [Record] = try usedSlots()
+        var numbers: [Int32] = slots.filter { !$0.isBuffer }.map(\.descriptor)
+        for slot in slots where slot.isBuffer {
+            Group.forEachEvent(in: UnsafeRawBufferPointer(buffer(slot.descriptor))) { event in
+                guard (0..<capacity).contains(Int(event.descriptor)), !isPending(event.descriptor) else { return }
+                record(
+                    Record(
+                        descriptor: event.descriptor, shard: slot.shard, device: 1, inode: 0,
+                        range: event.range ?? 0..<UInt64.max, since: .now, pid: event.pid))
+                numbers.append(event.descriptor)
+            }
+            clear(slot.descriptor)
+        }
+        return numbers
+    }
+
     /// Writes a kernel's number into a place that has no event, for `highestDevices`.
     func note(_ device: UInt64, of shard: Int, at descriptor: Int32) {
         slot(descriptor).storeBytes(of: UInt32(shard), toByteOffset: 4, as: UInt32.self)
@@ -120,7 +161,9 @@ package final class AccessJournal: @unchecked Sendable {
     /// All events that were not answered, by number. An event without a time, from an older working process, counts
     /// from now. The journal is read by system call: reading through the mapping would allocate every page of a mostly
     /// empty file.
-    package func pending() throws(SystemError) -> [Record] {
+    package func pending() throws(SystemError) -> [Record] { try usedSlots().filter { !$0.isBuffer } }
+
+    private func usedSlots() throws(SystemError) -> [Record] {
         var reader = try file.contents(limit: capacity * Self.slotSize)[...]
         var out: [Record] = []
         let now = Monotonic.now

@@ -80,6 +80,13 @@ package final class JointAccess: ReaderAnswers {
 
     package func killableThread(of number: Int32) -> Int32 { thread }
 
+    /// Denies the reader without waiting for the remaining answers. False if it was answered already.
+    package func cancel() -> Bool {
+        guard let access = state.withLock({ $0.access.take() }) else { return false }
+        access.deny(.io)
+        return true
+    }
+
     package func answer(_ number: Int32, _ verdict: ReadVerdict) {
         let access = state.withLock { state -> PendingAccess? in
             state.left -= 1

@@ -6,6 +6,9 @@ import ReadInterception
 /// The one thread that reads the events of a shard's fanotify group. More threads make a single reader slower
 /// (docs/internals/kernel.md, law 14).
 final class EventLoop: ReaderLoop {
+    /// The longest wait of an event of an unknown file, since the registries of other images may be down.
+    private static let unidentifiedSeconds: UInt32 = 5
+
     private let shard: Shard
     private let group: Group
     private let answers: GroupAnswers
@@ -41,7 +44,18 @@ final class EventLoop: ReaderLoop {
 
     func stop() -> Bool { thread.stop() }
 
-    private func take(_ buffer: UnsafeMutableRawBufferPointer) throws(SystemError) {
+    private func take(_ spare: UnsafeMutableRawBufferPointer) throws(SystemError) {
+        let batch: [Taken]
+        do throws(SystemError) {
+            batch = try journal.withBuffer(at: group.file.descriptor, shard: shard.number, read(into:))
+        } catch  where error.errno == EINVAL {
+            // A later kernel may have longer events.
+            batch = try read(into: spare)
+        }
+        for taken in batch { handle(taken) }
+    }
+
+    private func read(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> [Taken] {
         let count = try group.read(into: buffer)
         // All events are recorded before the first is settled, so that none is lost if the process dies in between.
         let now = Monotonic.now
@@ -49,7 +63,7 @@ final class EventLoop: ReaderLoop {
         Group.forEachEvent(in: UnsafeRawBufferPointer(rebasing: buffer[..<count])) { event in
             if event.descriptor >= 0 { batch.append(record(event, now: now)) }
         }
-        for taken in batch { handle(taken) }
+        return batch
     }
 
     private func record(_ event: Group.Event, now: Monotonic) -> Taken {
@@ -92,10 +106,41 @@ final class EventLoop: ReaderLoop {
         }
         for record in own {
             counters.add(.adopted)
+            guard record.isIdentified else {
+                settleUnidentified(record)
+                continue
+            }
             shard.settle(
                 PendingAccess(record.descriptor, of: answers),
                 FileIdentity(device: record.device, inode: record.inode), record.range, since: record.since,
                 pid: record.pid)
+        }
+    }
+
+    /// The event is for one of the group's marked files, so the reader may continue once all of them have its range.
+    private func settleUnidentified(_ record: AccessJournal.Record) {
+        let access = PendingAccess(record.descriptor, of: answers)
+        let inodes: [UInt64]? = tolerating("cannot list the marks of a group") { try group.markedInodes() }
+        // An empty list could mean that the kernel has changed its format.
+        guard let inodes, !inodes.isEmpty, let marked: [OpenBlob] = shard.blobs(withInodes: inodes) else {
+            counters.add(.staleDenied)
+            return access.deny(.io)
+        }
+        let hasRange: @Sendable (OpenBlob) -> Bool = {
+            $0.blob.resident.containsAll($0.blob.boundaries.chunks(covering: record.range))
+        }
+        let lacking: [OpenBlob] = marked.filter { !hasRange($0) }
+        guard !lacking.isEmpty else { return access.allow() }
+        let joint = JointAccess(access, count: lacking.count) { marked.allSatisfy(hasRange) }
+        for (number, open) in lacking.enumerated() {
+            // Without the reader's pid, since a timeout of another image must not count against it.
+            shard.settle(PendingAccess(Int32(number), of: joint), open.blob.inode, record.range, since: nil, pid: 0)
+        }
+        tolerating("cannot limit the wait of a read") {
+            try Thread.start("unidentified") { [counters] in
+                sleep(Self.unidentifiedSeconds)
+                if joint.cancel() { counters.add(.staleDenied) }
+            }.detach()
         }
     }
 }
