@@ -50,7 +50,8 @@ import Testing
         cluster.set(
             Self.daemonSet,
             """
-            {"metadata":{"name":"chunkd","generation":1},"spec":{"selector":{"matchLabels":{"a":"b"}}},
+            {"metadata":{"name":"chunkd","generation":1,"creationTimestamp":"2027-01-01T12:00:00Z"},
+            "spec":{"selector":{"matchLabels":{"a":"b"}}},
             "status":{"observedGeneration":1,"desiredNumberScheduled":2}}
             """)
         cluster.set("\(Node.path)/a", Fixture.node("a"))
@@ -185,6 +186,22 @@ import Testing
         try await task.value
         #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 5, "a later one could hit a rollback's hook")
         #expect(output.text.contains("\(Fixture.taint) from your node pools") && output.text.contains("KEY-: a\n"))
+    }
+
+    @Test func theUninstallerOfAnEarlierInstallationChangesNothing() async throws {
+        cluster.set(
+            Self.daemonSet,
+            """
+            {"metadata":{"name":"chunkd","creationTimestamp":"2027-01-01T12:00:01Z"},
+            "spec":{"selector":{"matchLabels":{"a":"b"}}},"status":{"desiredNumberScheduled":0}}
+            """)
+        cluster.set(
+            "/apis/batch/v1/namespaces/chunkd/jobs/chunkd-leave",
+            #"{"metadata":{"name":"chunkd-leave","creationTimestamp":"2027-01-01T12:00:00Z"}}"#)
+        let task = Task { try await hook([:]).run(["leave"]) }
+        defer { task.cancel() }
+        try #require(await eventually { output.text.contains("done") || !cluster.writes.isEmpty })
+        #expect(output.text.contains("earlier installation") && cluster.writes.isEmpty, "\(cluster.writes)")
     }
 
     @Test func theAgentGetsThePodsAddressesAndTheNodesSettings() throws {

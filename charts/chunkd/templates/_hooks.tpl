@@ -87,6 +87,7 @@ rules:
   - {apiGroups: [""], resources: [pods], resourceNames: [{{ $name }}-test], verbs: [delete]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ $name }}-pull, {{ $name }}-pull-control-plane], verbs: [delete]}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $name }}-pulled, {{ $name }}-unblock], verbs: [delete]}
+  - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $job }}], verbs: [get]}
   {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -149,7 +149,11 @@ struct ChartHook: Sendable {
     }
 
     private func leave() async throws {
-        let owner = try await daemonSet(names[0]).metadata.annotations?["meta.helm.sh/release-name"]
+        let agents: Metadata = try await daemonSet(names[0]).metadata
+        if try await isJobOlder(than: agents) {
+            return say("this Job belongs to an earlier installation, so it changes nothing")
+        }
+        let owner = agents.annotations?["meta.helm.sh/release-name"]
         guard owner != nil || pod["ONLY_HELM_RELEASE"] != "true" else {
             return say(
                 "Helm did not install the DaemonSet \(names[0]), so this is no uninstall: "
@@ -170,6 +174,22 @@ struct ChartHook: Sendable {
         }
         _ = try await wait(for: .left, to: "complete their images (kubectl logs POD -c gate)")
         try await warnAboutTaints()
+    }
+
+    /// Helm leaves the Job of a failed uninstall behind, and its pod starts as soon as the image can be pulled.
+    private func isJobOlder(than agents: Metadata) async throws -> Bool {
+        struct Job: Decodable, Sendable { let metadata: Metadata }
+        guard let installed: Double = agents.created else { return false }
+        let request = KubernetesClient.Request(.get, "\(jobsPath)/\(names[0])-leave")
+        let job: Job? = try await retrying {
+            do { return try await client.fetch(Job.self, request) } catch let error as KubernetesError
+                where error.status == 403 || error.status == 404
+            {
+                // An older chart does not grant this right, and Kustomize may have renamed the Job.
+                return nil
+            }
+        }
+        return job?.metadata.created.map { $0 < installed } == true
     }
 
     private func warnAboutTaints() async throws {
