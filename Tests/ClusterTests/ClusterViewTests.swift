@@ -24,6 +24,18 @@ import Testing
         #expect(report.images.map(\.references) == [["r.example/app:1"]])
     }
 
+    @Test(arguments: [true, nil]) func anUnfinishedPullIsNoCopy(lowerLayersOnly: Bool?) {
+        var stat = StatReply()
+        stat.images = [
+            ImageSummary(
+                manifestDigest: Self.digest("a"), references: ["r.example/app:1"], mounted: true, tainted: false,
+                pinned: false, quarantined: false, mountPath: "", bootstrapBytes: 0, blobs: [])
+        ]
+        stat.images[0].lowerLayersOnly = lowerLayersOnly
+        let report = NodeReport(LocalStatus(stat: stat, preheat: [], freeBytes: 0), shared: [:], isForPeers: false)
+        #expect(report.images.isEmpty == (lowerLayersOnly == true))
+    }
+
     @Test func preheatEntriesAreMatchedByImageOrElseByPosition() {
         let (new, old) = (WireID(Self.digest("new")), WireID(Self.digest("old")))
         let lists: [[NodeReport.Preheat]] = [

@@ -125,6 +125,8 @@ extension NodeReport {
         }
         for local in stat.images.sorted(by: { ($0.lastUsedUnixSeconds ?? 0) > ($1.lastUsedUnixSeconds ?? 0) }) {
             guard let id = id(local.manifestDigest) else { continue }
+            // Its lower layers would count as a complete copy.
+            if local.lowerLayersOnly == true, status.retention[local.manifestDigest] == nil { continue }
             var image: Image = Image(id: id, rawBytes: local.rawBytes, residentBytes: local.residentBytes)
             if !isForPeers {
                 (image.manifest, image.references) = (local.manifestDigest, local.references)
