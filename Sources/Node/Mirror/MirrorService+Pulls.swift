@@ -90,7 +90,11 @@ extension MirrorService {
             && dependencies.outages?.manifests.lacksFallback(for: tag) == true
         if error.code == .serverError, !namesFallback { return leaveTag() }
         var answer: ServerResponse = refuse(.manifest, error, tag, access)
-        if error.code == .unauthorized { answer.status = 401 }
+        if error.code == .unauthorized {
+            // containerd's error then ends as it does without chunkd.
+            (answer.status, answer.reason) = (401, "Unauthorized: \(tag.registry) denied access")
+            return answer
+        }
         if error.code == .serverError, let status = error.status { answer.status = status }
         let advice: String = namesFallback ? "; with cluster.tagFallback, peers resolve the tags of public images" : ""
         answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)\(advice)"

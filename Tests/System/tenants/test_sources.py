@@ -549,7 +549,7 @@ def test_errors(side):
         try:
             side.containerd.cri("Image", "PullImage", image={"image": image}, auth=LOGIN | {"password": password})
         except rig.Failed as failure:
-            return [word in str(failure) for word in ("not found", "401")]
+            return [word in str(failure) for word in ("not found", "401", "401 Unauthorized")]
         return None
 
     image = side.push("private/app", side.layers()[:1])
