@@ -72,6 +72,7 @@ import Testing
             lines.starts(with: [
                 "health: healthy; a registry is DOWN", "registry down: r: it is silent (3 failures, the last 2 s ago)",
             ]))
+        #expect(lines.contains { $0.hasPrefix("hint: if it is up") && $0.hasSuffix("chunkctl doctor") }, "\(text)")
         #expect(lines.contains { $0.hasPrefix("r/a:1 1970") && $0.hasSuffix(" in full 2.5 s 75%") }, "\(text)")
         #expect(lines.contains("registry 2 KiB - - -") && lines.contains("scrub: has not run yet"), "\(text)")
         for word in ["circuit", "never needed"] { #expect(!text.contains(word)) }

@@ -47,7 +47,7 @@ enum MirrorReach {
             return DoctorCheck(
                 name: "offload", status: .warn,
                 found: "the agent cannot reach \(host) (\(failure.rawValue)), so containerd pulls from there by itself",
-                advice: "if containerd reaches it, give the agent the node's CAs, proxy or plainHTTP setting: "
+                advice: "if containerd reaches \(host), give the agent the node's CAs, proxy or plainHTTP setting: "
                     + "see docs/install/mirror-only.md")
         }
     }

@@ -36,7 +36,8 @@ struct PullSummary: Codable, Equatable, Sendable {
             case .lazy: "lazily\(time), so its files are downloaded when they are read"
             case .full, .other: "in full\(time), because \(whyNotLazy)"
             case .containerd: "in full by containerd, because \(whyHandedOver)"
-            case .mirror: "in full through chunkd's mirror, because the pod does not use chunkd's snapshotter"
+            case .mirror:
+                "in full through chunkd's mirror, because the node is mirror-only or the pod uses another snapshotter"
             }
         return "Image \"\(image)\" was pulled \(how).\(share)"
     }

@@ -95,7 +95,10 @@ enum StatText {
                 "registry down", "\(outage.host): \(outage.cause) (\(outage.failures) failures, the last \(last) ago)"
             )
         }
-        return rows + [("hint", "pulls by tag need the registry unless cluster.tagFallback is set")]
+        return rows + [
+            ("hint", "pulls by tag need the registry unless cluster.tagFallback is set"),
+            ("hint", "if it is up, the agent may lack the node's CAs or proxy: run chunkctl doctor"),
+        ]
     }
 
     private static func starts(_ pulls: [RecentPull]) -> String? {

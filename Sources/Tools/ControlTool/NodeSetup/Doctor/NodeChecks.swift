@@ -176,7 +176,7 @@ package enum NodeChecks {
             name: "open files", status: enough ? .ok : .warn, found: "hard limit \(hardLimit)",
             advice: enough
                 ? ""
-                : "raise it to 65536 or more for chunkgate (LimitNOFILE= in its unit): "
+                : "raise it to 65536 or more with LimitNOFILE= in chunkgate's unit, and for systemd itself if needed: "
                     + "a read that finds no free descriptor fails")
     }
 
