@@ -108,10 +108,13 @@ def test_budget_after_many_removals(pools, is_agent_down):
 
 def test_loss_of_a_zone(pools):
     """Without regard to zones, the one holder that stays would have half of the segments."""
-    *lost, _ = (pools.add(cluster={"retain": "1GiB", "zone": zone}) for zone in "aaab")
+    *lost, survivor = (pools.add(cluster={"retain": "1GiB", "zone": zone}) for zone in "aaab")
     image = pools.app(mebibytes=64)
     pools.retain(pools.add(), image.reference)
     pools.night(*lost)
+    # Until then, all three trackers of the image can be among the lost nodes.
+    eventually("the loss is noticed", lambda: {peer["state"] for peer in survivor.request("/v1/peers")["peers"]},
+               lambda states: states <= {"self", "dead"})
     pools.check_morning(image)
 
 
