@@ -2,12 +2,13 @@ package import NodePlan
 internal import TOMLKit
 
 extension TOML {
-    /// Parses what containerd has printed or accepted. TOMLKit never frees a document, so a long-running process must
+    /// Parses containerd's configuration or a dump of it. TOMLKit never frees a document, so a long-running process must
     /// parse a text only when it has changed. Errors quote nothing, because the text may hold passwords.
     package init(parsing text: String) throws(InstallError) {
         guard text.utf8.count <= ContainerdConfig.maxBytes else {
             throw InstallError("a configuration of more than \(ContainerdConfig.maxBytes) bytes")
         }
+        if let line: Int = TOMLSyntax.rejectedLine(in: text) { throw InstallError("line \(line): malformed TOML") }
         do { self.init(try TOMLTable(string: text)) } catch {
             throw InstallError("line \((error as? TOMLParseError)?.source.begin.line ?? 0): malformed TOML")
         }
