@@ -114,11 +114,14 @@ struct ReplacementTests {
         let tests = #filePath.split(separator: "/").dropLast(2).reduce("") { $0 + "/" + $1 }
         try Command.run("cc", "-shared", "-fPIC", "-o", library, tests + "/Chaos/hold-event.c")
         let gate = try RunningGate(
-            scratch, program: Programs.buildDirectory + "/dynamicgate",
+            scratch, program: Programs.buildDirectory + "/dynamicgate", arguments: ["--shards", "1"],
             environment: ["LD_PRELOAD": library, "HOLD_EVENT": hold])
         defer { gate.killAndUnmount() }
         var client = try gate.connect()
         let info = try client.open(image)
+        // A successor that does not know the event's file would wait for this image's chunks too.
+        var random = SeededGenerator(seed: 37)
+        _ = try client.open(GateImage.random("other", chunks: 2, using: &random, in: scratch).image)
         _ = try File(path: hold, flags: O_CREAT | O_WRONLY, mode: 0o644)
         let reader = try Readers(1, path: info.path + "/big", offset: 0, length: pageSize)
         try #require(Wait.until(.seconds(20)) { access(hold, F_OK) != 0 })
@@ -126,9 +129,9 @@ struct ReplacementTests {
         kill(gate.process.pid, SIGHUP)
         #expect(client.waitClosed())
         client = try gate.connect()
-        #expect(try client.counters()[.staleDenied] == 0)
-        _ = try client.open(image)
-        try client.serve(image) { reader.finished == 1 }
+        let blob = try #require(client.open(image).blobs.first).handle
+        try client.serve({ $0 == blob ? image : nil }, until: { reader.finished == 1 })
         #expect(try reader.wait() == [.bytes(Array(big[..<pageSize]))])
+        #expect(try client.counters()[.staleDenied] == 0)
     }
 }
