@@ -171,7 +171,12 @@ struct ManyPowerCutsTests {
         var (isWrong, hasZeros, isLost) = (false, false, false)
         var absent = 0
         for (item, map) in zip(items, durable) {
-            isLost = isLost || !map.isComplete && item.safe.withLock { $0.contains { $0.contains(time) } }
+            if !map.isComplete, let safe = item.safe.withLock({ $0.first { $0.contains(time) } }) {
+                print(
+                    "at \(time), an image that was complete in \(safe) has \(map.residentCount) of \(map.chunkCount) chunks"
+                )
+                isLost = true
+            }
             absent += map.chunkCount - map.residentCount
             let path = try client.open(item.image).path
             let readers = try Readers(1, path: path + "/big", offset: 0, length: item.big.count)
@@ -188,7 +193,10 @@ struct ManyPowerCutsTests {
         }
         // Chunks that the map calls resident were not fetched again.
         let counters = try client.counters()
-        isLost = isLost || counters[.fills] != UInt64(absent)
+        if counters[.fills] != UInt64(absent) {
+            print("at \(time), the maps lacked \(absent) chunks, and \(counters[.fills] ?? 0) were fetched")
+            isLost = true
+        }
         #expect(counters[.selfEvents] == 0 && counters[.integrityGaps] == 0)
         tally.cuts += 1
         tally.wrong += isWrong ? 1 : 0
