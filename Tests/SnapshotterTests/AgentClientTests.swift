@@ -149,8 +149,9 @@ struct AgentClientTests {
 
     @Test("a chunkd that has never run is not awaited, and one that restarts is")
     mutating func firstContact() async throws {
-        client.socket.connectLimit = .hours(1)
-        client.socket.firstContact = FirstContact(awaitedSince: .now() - .hours(1))
+        // A deadline cannot lie before the machine's boot, so the wait begins there and ends now.
+        client.socket.connectLimit = NIODeadline.now() - NIODeadline.distantPast
+        client.socket.firstContact = FirstContact(awaitedSince: .distantPast)
         #expect(await client.pull(request).undecided != nil)
         #expect(try await pull([result("mounted")]) == .mounted)
         unlink(client.socket.path)
