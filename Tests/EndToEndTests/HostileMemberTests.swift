@@ -61,21 +61,20 @@ extension EndToEnd {
             let isAskedForLayers = try Wait.until(.seconds(30)) { try result(cluster).asked.parts > 0 }
             #expect(isAskedForLayers)
             let ofLayers = try result(cluster).asked.parts
-            // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
-            try cluster.exec(1, "prefetch", image)
-            // Peers are chosen by their measured speed, so one download may not use node 3.
-            for _ in 0..<4 {
-                if try Wait.until(.seconds(3), { try result(cluster).asked.chunks > 0 }) { break }
+            // Peers are chosen by their measured speed, and one that was slow is avoided for a while. So a download may
+            // take its metadata or its chunks from node 2 alone.
+            let isAsked = try Wait.until(.seconds(60)) {
                 try cluster.exec(1, "gc")
+                // A reader's request is hedged after 50 ms, and may be canceled before it reaches node 3.
                 try cluster.exec(1, "prefetch", image)
+                return try Wait.until(.seconds(3)) {
+                    let asked = try result(cluster).asked
+                    // Chunk index, seek table and bootstrap.
+                    return asked.chunks > 0 && asked.parts >= ofLayers + 3
+                }
             }
             try cluster.mountAndRead(1, image).expectSuccess(.seconds(30))
 
-            let isAsked = try Wait.until(.seconds(30)) {
-                let asked = try result(cluster).asked
-                // Chunk index, seek table and bootstrap.
-                return asked.chunks > 0 && asked.parts >= ofLayers + 3
-            }
             let found = try result(cluster)
             #expect(isAsked, "it was asked for too little to learn from: \(found)")
             #expect(found.bytes == 0)
