@@ -17,6 +17,8 @@ from job_records import Records
 ROOT = Path(__file__).resolve().parent.parent
 SKIPPED = 77
 FAILED_LOG_LINES = 150
+SUMMARY_LINES = 8
+SUMMARY_COLUMNS = 300
 # Every isolated job copies the machine's mounts, and would keep another job's images in use.
 OWN_MOUNTS = ["unshare", "--mount", "sh", "-ec", 'mount --make-rshared /; exec "$@"', "-"]
 
@@ -65,6 +67,12 @@ class Result:
         found = re.findall(r"\b(\d+) passed, (\d+) failed", self.log)
         passed, failed = map(int, found[-1]) if found else (int(self.status == 0), 0)
         return passed, max(failed, int(self.is_failure))
+
+    @property
+    def summary(self) -> list[str]:
+        """The last lines of the log, which name the failed tests. CI services often show only the end of a run."""
+        lines = self.log.rpartition("\nFailed:\n")[2].splitlines()
+        return [line[:SUMMARY_COLUMNS] for line in lines if line.strip()][-SUMMARY_LINES:]
 
     def __str__(self) -> str:
         verdict = "FAILED" if self.is_failure else "skipped" if self.status == SKIPPED else "passed"
@@ -178,6 +186,9 @@ class Queue:
         print(f"\n{len(results)} jobs took {minutes:.1f} minutes and {cpu_minutes:.1f} CPU-minutes. Logs: {self.logs}")
         if skipped:
             print("Skipped, wholly or in part:", *skipped)
+        for result in results:
+            if result.is_failure:
+                print(*(f"{result.job.name}: {line}" for line in result.summary), sep="\n")
         if failed:
             print("FAILED:", *failed)
         print(f"{sum(result.counts[0] for result in results)} passed, {sum(result.counts[1] for result in results)} failed")

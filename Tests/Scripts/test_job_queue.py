@@ -32,6 +32,10 @@ class QueueTests(unittest.TestCase):
         self.assertEqual((passed, lines[-2:], runs.read_text()), (False, ["FAILED: bad", "7 passed, 1 failed"], "\n"))
         self.assertIn("why", lines)
 
+    def test_the_output_ends_with_the_failed_tests_of_every_job(self):
+        _, lines = self.run_jobs(*(Job(name, 1, f"seq 200; echo Failed:; echo test of {name}; false") for name in "ab"), workers=1)
+        self.assertEqual(lines[-4:-1], ["a: test of a", "b: test of b", "FAILED: a b"])
+
     def test_the_exit_status_overrules_a_jobs_own_count(self):
         passed, lines = self.run_jobs(Job("late", 1, "echo 3 passed, 0 failed; exit 1"))
         self.assertEqual((passed, lines[-1]), (False, "3 passed, 1 failed"))
