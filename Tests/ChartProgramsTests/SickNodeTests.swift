@@ -51,13 +51,16 @@ import Testing
         #expect(try raised("1", sick: 1, of: 3, type: "OnDelete") == nil)
     }
 
-    @Test func agentsThatReturnFromAnUninstallAreNotSick() throws {
+    @Test(arguments: ["{}", #"{"chunkd.dev/leaving":"true"}"#], ["10%", "100%"])
+    func agentsThatAnUninstallOrItsRollbackReplacesAreNotSick(annotations: String, allowed: String) throws {
         let set: DaemonSet = try Fixture.decode(
             """
             {"metadata":{"name":"a"},
-            "spec":{"selector":{"matchLabels":{}},"updateStrategy":{"rollingUpdate":{"maxUnavailable":"100%"}}}}
+            "spec":{"selector":{"matchLabels":{}},"template":{"metadata":{"annotations":\(annotations)}},
+            "updateStrategy":{"rollingUpdate":{"maxUnavailable":"\(allowed)"}}}}
             """)
-        #expect(set.patch(noting: 1) == nil)
+        let unready: Pod = try Fixture.decode(#"{"metadata":{"name":"b"},"spec":{"nodeName":"n"}}"#)
+        #expect(set.showsSickness(unready) == (allowed == "10%"))
     }
 
     @Test func onlyAnAgentsUIDAdmitsToTheMissingNodes() throws {

@@ -95,7 +95,7 @@ struct ChartHook: Sendable {
             _ = try await retrying {
                 try await client.list(Pod.self, at: podsPath, selector: set.selector) { pod in
                     guard let node = pod.node else { return }
-                    if skipped[node] != nil || !pod.isReady && !pod.isLeaving { sick.insert(node) }
+                    if skipped[node] != nil || set.showsSickness(pod) { sick.insert(node) }
                 }
             }
             if let change = set.patch(noting: sick.count) { try await patch(name, change) }

@@ -33,10 +33,15 @@ extension DaemonSet {
 
     private var sickNodes: Int { metadata.annotations?[Self.sickAnnotation].flatMap { Int($0) } ?? 0 }
 
-    func patch(noting count: Int) -> String? {
-        // Once the Job's other pod has taken back an uninstall, all agents restart at once, without being sick.
+    /// Whether a pod's state shows that its node is sick. When an uninstall begins or is taken back, all agents restart
+    /// at once.
+    func showsSickness(_ pod: Pod) -> Bool {
         let replacesAll = spec.updateStrategy?.rollingUpdate?.maxUnavailable?.count(of: 10_000) == 10_000
-        guard count != sickNodes, !replacesAll || stayingPatch != nil else { return nil }
+        return !replacesAll && !pod.isReady && !pod.isLeaving
+    }
+
+    func patch(noting count: Int) -> String? {
+        guard count != sickNodes else { return nil }
         let value = count == 0 ? "null" : "\"\(count)\""
         return #"{"metadata": {"annotations": {"\#(Self.sickAnnotation)": \#(value)}}}"#
     }
