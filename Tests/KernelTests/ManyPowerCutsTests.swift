@@ -77,24 +77,27 @@ struct ManyPowerCutsTests {
             let state = try work.makeDirectory("cut")
             let file = work.appending("disk")
             try recording.cutPower(after: point, into: file, using: &random)
-            try Self.mount(file, on: state, kind)
-            try check(items, at: recording.bytes(after: point), state, &tally)
+            // An fsync on btrfs updates only the first superblock. A repair from the second one undoes recent fsyncs.
+            let keepsSyncs = try !Self.mount(file, on: state, kind) || kind != .btrfs
+            try check(items, at: keepsSyncs ? recording.bytes(after: point) : nil, state, &tally)
             guard Wait.until(.seconds(20), { umount2(state, 0) == 0 }) else { throw FixtureError("\(state) is in use") }
             rmdir(state)
             unlink(file)
         }
     }
 
-    /// Mounts what a cut has left; mended first where a superblock was torn, as before a boot.
-    private static func mount(_ file: String, on directory: String, _ kind: LoopFileSystem.Kind) throws {
+    /// Mounts what a cut has left; mended first where a superblock was torn, as before a boot. Returns whether it
+    /// needed that repair.
+    private static func mount(_ file: String, on directory: String, _ kind: LoopFileSystem.Kind) throws -> Bool {
         let mount = Command("mount", ["-o", "loop", file, directory])
-        if try mount.run().status == 0 { return }
+        if try mount.run().status == 0 { return false }
         switch kind {
         case .ext4: _ = try Command("e2fsck", ["-f", "-y", file]).run()
         case .btrfs: _ = try Command("btrfs", ["rescue", "super-recover", "-y", file]).run()
         case .xfs: break
         }
         try mount.require()
+        return true
     }
 
     // MARK: Before the cut
@@ -161,8 +164,9 @@ struct ManyPowerCutsTests {
 
     // MARK: After the cut
 
-    /// Starts a gate on what is left, reads everything, and compares it with the source.
-    private func check(_ items: [Item], at time: UInt64, _ disk: String, _ tally: inout Tally) throws {
+    /// Starts a gate on what is left, reads everything, and compares it with the source. The images that were
+    /// complete at `time` must still be complete.
+    private func check(_ items: [Item], at time: UInt64?, _ disk: String, _ tally: inout Tally) throws {
         let state = disk + "/state"
         let durable = try items.map { try $0.image.durable(state) }
         let gate = try RunningGate(scratch, state: state)
@@ -171,7 +175,7 @@ struct ManyPowerCutsTests {
         var (isWrong, hasZeros, isLost) = (false, false, false)
         var absent = 0
         for (item, map) in zip(items, durable) {
-            if !map.isComplete, let safe = item.safe.withLock({ $0.first { $0.contains(time) } }) {
+            if !map.isComplete, let time, let safe = item.safe.withLock({ $0.first { $0.contains(time) } }) {
                 print(
                     "at \(time), an image that was complete in \(safe) has \(map.residentCount) of \(map.chunkCount) chunks"
                 )
@@ -194,7 +198,7 @@ struct ManyPowerCutsTests {
         // Chunks that the map calls resident were not fetched again.
         let counters = try client.counters()
         if counters[.fills] != UInt64(absent) {
-            print("at \(time), the maps lacked \(absent) chunks, and \(counters[.fills] ?? 0) were fetched")
+            print("the maps lacked \(absent) chunks, and \(counters[.fills] ?? 0) were fetched")
             isLost = true
         }
         #expect(counters[.selfEvents] == 0 && counters[.integrityGaps] == 0)
