@@ -131,7 +131,7 @@ class Queue:
         start = time.monotonic()
         with path.open("wb") as log:
             process = subprocess.Popen(
-                [str(ROOT / "scripts/contained"), *isolate, str(limit), *mounts, "bash", "-euo", "pipefail", "-c", command],
+                [*mounts, str(ROOT / "scripts/contained"), *isolate, str(limit), "bash", "-euo", "pipefail", "-c", command],
                 cwd=ROOT, env=environment, stdin=subprocess.DEVNULL, stdout=log, stderr=subprocess.STDOUT,
             )  # fmt: skip
         self.running.add(process)

@@ -81,6 +81,12 @@ class QueueTests(unittest.TestCase):
         self.run_jobs(Job("one", 1, f"for kind in mnt net; do {same}; done", downloads=True))
         self.assertEqual((self.directory / "one.log").read_text(), "net\n")
 
+    @unittest.skipUnless(job_queue.can_isolate(), "needs root")
+    def test_no_process_of_a_job_is_the_last_one_with_its_mounts(self):
+        command = "grep -q scripts/contained /proc/$PPID/cmdline; [ /proc/$PPID/ns/mnt -ef /proc/$$/ns/mnt ]"
+        passed, lines = self.run_jobs(Job("isolated", 1, command), Job("downloads", 1, command, downloads=True))
+        self.assertTrue(passed, lines)
+
     def test_only_a_pass_of_the_same_command_on_the_same_programs_counts(self):
         marker = self.directory / "marker"
         marker.touch()
