@@ -77,9 +77,11 @@ struct ManyPowerCutsTests {
             let state = try work.makeDirectory("cut")
             let file = work.appending("disk")
             try recording.cutPower(after: point, into: file, using: &random)
-            // An fsync on btrfs updates only the first superblock. A repair from the second one undoes recent fsyncs.
+            // An fsync on btrfs updates only the first superblock. A repair from the second one undoes the fsyncs
+            // since the last commit.
             let keepsSyncs = try !Self.mount(file, on: state, kind) || kind != .btrfs
-            try check(items, at: keepsSyncs ? recording.bytes(after: point) : nil, state, &tally)
+            let time = recording.bytes(after: point)
+            try check(items, completeDuring: (keepsSyncs ? time : recording.committedByBtrfs)...time, state, &tally)
             guard Wait.until(.seconds(20), { umount2(state, 0) == 0 }) else { throw FixtureError("\(state) is in use") }
             rmdir(state)
             unlink(file)
@@ -165,8 +167,10 @@ struct ManyPowerCutsTests {
     // MARK: After the cut
 
     /// Starts a gate on what is left, reads everything, and compares it with the source. The images that were
-    /// complete at `time` must still be complete.
-    private func check(_ items: [Item], at time: UInt64?, _ disk: String, _ tally: inout Tally) throws {
+    /// complete during all of `period` must still be complete.
+    private func check(
+        _ items: [Item], completeDuring period: ClosedRange<UInt64>, _ disk: String, _ tally: inout Tally
+    ) throws {
         let state = disk + "/state"
         let durable = try items.map { try $0.image.durable(state) }
         let gate = try RunningGate(scratch, state: state)
@@ -175,7 +179,9 @@ struct ManyPowerCutsTests {
         var (isWrong, hasZeros, isLost) = (false, false, false)
         var absent = 0
         for (item, map) in zip(items, durable) {
-            if !map.isComplete, let time, let safe = item.safe.withLock({ $0.first { $0.contains(time) } }) {
+            let time = period.upperBound
+            let safe = item.safe.withLock { $0.first { $0.contains(time) } }
+            if !map.isComplete, let safe, safe.contains(period.lowerBound) {
                 print(
                     "at \(time), an image that was complete in \(safe) has \(map.residentCount) of \(map.chunkCount) chunks"
                 )

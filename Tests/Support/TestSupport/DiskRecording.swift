@@ -22,6 +22,8 @@ package final class DiskRecording {
     private var taken = 0
     /// Writes since that flush.
     private var unflushed: [Entry] = []
+    /// The points in time of the flushed writes to btrfs's spare superblock. Each ends a transaction.
+    private var btrfsCommits: [UInt64] = []
     private let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: 1 << 20, alignment: 4096)
 
     /// `medium` is the disk before the first write. It is changed.
@@ -54,6 +56,10 @@ package final class DiskRecording {
         number == 0 ? 0 : entries[number - 1].source + UInt64(entries[number - 1].count)
     }
 
+    /// A point in time before which every change is part of a committed btrfs transaction, as of the latest cut. The
+    /// last transaction was closed at an unknown time before its superblock was written, but after the previous one's.
+    package var committedByBtrfs: UInt64 { btrfsCommits.dropLast().last ?? 0 }
+
     /// Makes a file with the disk as it is after a power cut behind the first `number` writes and flushes. Later calls
     /// must not go back to an earlier point.
     package func cutPower(
@@ -67,7 +73,9 @@ package final class DiskRecording {
                 continue
             }
             for write in unflushed {
-                try medium.writeAll(UnsafeRawBufferPointer(try bytes(of: write)), at: write.target)
+                let bytes = try bytes(of: write)
+                try medium.writeAll(UnsafeRawBufferPointer(bytes), at: write.target)
+                if Self.isSpareSuperblock(write, bytes) { btrfsCommits.append(write.source) }
             }
             unflushed = []
         }
@@ -77,14 +85,17 @@ package final class DiskRecording {
         for write in unflushed {
             let bytes = try bytes(of: write)
             // btrfs writes both of its superblocks before one flush, and its own tools cannot mend two torn ones.
-            let isSpareSuperblock = write.target == 64 << 20 && bytes.dropFirst(64).starts(with: "_BHRfS_M".utf8)
-            let unit = isSpareSuperblock ? write.count : Self.sectorSize
+            let unit = Self.isSpareSuperblock(write, bytes) ? write.count : Self.sectorSize
             for start in stride(from: 0, to: write.count, by: unit)
             where Double.random(in: 0..<1, using: &random) < share {
                 let sector = bytes[start..<min(start + unit, write.count)]
                 try disk.writeAll(UnsafeRawBufferPointer(rebasing: sector), at: write.target + UInt64(start))
             }
         }
+    }
+
+    private static func isSpareSuperblock(_ write: Entry, _ bytes: UnsafeMutableRawBufferPointer) -> Bool {
+        write.target == 64 << 20 && bytes.dropFirst(64).starts(with: "_BHRfS_M".utf8)
     }
 
     /// The bytes of a write, valid until the next call.
