@@ -174,6 +174,9 @@ step "The whole cluster, seen from node 3: chunkctl images --cluster; chunkctl s
 control 3 images --cluster | show
 printf '\n'
 control 3 stat --cluster | show
+printf '\n'
+say "ON THE WIRE includes the traffic between nodes. It can exceed PLAIN PULLS, the traffic without chunkd,"
+say "because peers in one zone send uncompressed data to waiting programs."
 
 CHUNKD_CLUSTER_DIR=$CLUSTER cluster/down
 printf '\ndemo: done in %s seconds\n' "$(($(date +%s) - started_at))"
