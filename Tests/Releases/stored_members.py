@@ -101,8 +101,8 @@ def record_holder(builder, work, trees):
     holder.stop()
     state = holder.work / "state"
     assert json.loads((state / "agent/retention.json").read_text())["claims"], "the holder has recorded no share"
-    for path in ("gate/withheld", "agent/withheld.json"):
-        assert digest(manifest("private-held-native")).removeprefix("sha256:") in (state / path).read_text(), f"{path} lacks the image"
+    private = digest(manifest("private-held-native")).removeprefix("sha256:")
+    assert (state / "gate/images" / private / "withheld").exists(), "the private image has no marker"
     return files
 
 
@@ -138,6 +138,9 @@ def check_withheld(holder):
     same("a public image beside it", bool(try_pull(holder, "held-native")), True)
     holder.stop()
     gate = holder.work / "state/gate"
+    if "see" in (gate / "withheld").read_text():
+        # The release has markers already, and no list to migrate.
+        return
     withheld = sorted((gate / "withheld").read_text().split())
     run("cp", "-a", holder.work / "state/agent/withheld.json", gate / "withheld", holder.work)
 
