@@ -2,6 +2,9 @@ import ChunkCore
 
 /// Records the order in which chunks of some blobs are first accessed.
 ///
+/// It cannot see chunks that were read earlier, chunks of a complete blob, or a resident chunk first read together with
+/// an absent one. It does see the kernel's read-ahead, so a trace is larger than what the program needs.
+///
 /// A value without clock or I/O; one user at a time. Only the first access to a chunk is recorded.
 package struct AccessRecorder: Sendable {
     /// Consecutive chunks of one blob.

@@ -2,6 +2,8 @@
 ///
 /// Guessing what readers will want hides a distance, but lengthens a queue. One response cannot tell them apart, so a
 /// source is near until several show otherwise: a distance repeats, and the wait in a queue does not.
+///
+/// A node that is alone cannot tell a registry whose queue never empties from an object store.
 struct DistanceMeter {
     struct Response {
         let begun: Duration

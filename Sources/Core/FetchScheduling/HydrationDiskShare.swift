@@ -2,6 +2,9 @@
 ///
 /// While others use the disk, it gets a quarter of the bandwidth, which is measured by timing syncs of what was hydrated.
 /// Otherwise it gets all, in batches that are synced one by one, so that another program waits for one batch at most.
+///
+/// Timing syncs works on any file system and under cgroup limits, which block device statistics do not. Those tell only
+/// whether others use the disk.
 package struct HydrationDiskShare: Sendable {
     /// Bytes per second that hydration may always take, since an incomplete image depends on the network.
     package static let minimumRate: UInt64 = 8 << 20

@@ -7,6 +7,9 @@ import Gossip
 /// records are too coarse and too late to show that, so the owner would download those chunks again. The request also
 /// tells them that this node is ready to fetch its share (`PeerSelector.noteReady`).
 ///
+/// A start still costs extra downloads if the registry takes about a second per request while nodes also stall for up
+/// to 1.5 s, because parents then count as hung.
+///
 /// A value without clock or I/O, for one blob.
 package struct Introductions: Sendable {
     /// Nodes that are asked, each once. In a larger cluster they stand for the others, whose chunks they have received.

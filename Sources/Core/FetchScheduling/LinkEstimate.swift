@@ -3,6 +3,8 @@
 /// A source may limit each connection, so the number of requests has to exceed what the measured bandwidth needs, or
 /// more would never be measured. There is one for each 4 MiB that arrive in six round trips. Below 16 requests the
 /// square root of that amount counts, which lets three slow connections grow and still leaves a slow link with few.
+///
+/// Connections below about 15 MB/s cannot be told from a full link, and get about ten requests.
 package struct LinkEstimate: Equatable, Sendable {
     /// The bandwidth of a source that has not been measured: 100 Mbit/s.
     package static let assumedBandwidth: Double = 12.5e6

@@ -4,6 +4,9 @@ import Gossip
 /// The search for one object that travels in a single request, one peer at a time. It takes its candidates from
 /// `PeerSelector`, in the same order as a chunk's plan: suppliers, then ancestors in the fetch tree. When it ends, the
 /// caller turns to the registry. A value without clock or I/O.
+///
+/// Metadata is requested before the nodes of a simultaneous start know each other, so several of them fetch it from the
+/// registry.
 package struct PeerSearch: Sendable {
     package enum Kind: String, Sendable, CaseIterable {
         /// A bootstrap, chunk index or seek table. Nodes with any chunk of the image's first blob have it.

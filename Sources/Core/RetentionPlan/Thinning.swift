@@ -1,7 +1,7 @@
 import ChunkCore
 import Gossip
 
-/// Frees the second copies that admission has denied (docs/internals/formats/placement.md, "Giving up second copies").
+/// Frees the second copies that admission has denied.
 ///
 /// A gate frees only whole layers, and only with all their images. So one holder at a time gives up its whole part of a
 /// layer, after the others have copied the segments that only it has.

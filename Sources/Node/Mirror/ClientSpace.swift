@@ -5,8 +5,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Counts what a served layer makes the client write, and gives up the node's optional copies for it:
-/// docs/internals/formats/mirror.md, "Disk space". Thread-safe.
+/// Counts what a served layer makes the client write, and gives up the node's optional copies for it. Thread-safe.
 final class ClientSpace: Sendable {
     /// The client stores the blob, and then its files. Most layers unpack to two or three times their size.
     private static let writesPerByte: UInt64 = 4

@@ -28,7 +28,7 @@ extension MirrorService {
     /// registry.
     private static let byteInterval: Duration = .seconds(10)
     /// containerd 2 notices only whole MiB, and by default waits five minutes for one. A client that has waited this long
-    /// for a piece is left to the registry.
+    /// for a piece is left to the registry. That happens below 17 kB/s per layer.
     private static let maxPieceWait: Duration = .seconds(240)
     /// containerd stores a layer just after its last byte.
     private static let takeOverInterval: Duration = .milliseconds(100)

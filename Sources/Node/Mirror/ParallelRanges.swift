@@ -1,7 +1,8 @@
-/// Keeps containerd from dividing a layer into parallel ranges: docs/internals/formats/mirror.md, "Interruptions".
+/// Keeps containerd from dividing a layer into parallel ranges: docs/internals/formats/mirror.md, "Streaming".
 ///
 /// It sends all ranges to the host that has answered the first, and fails the pull if one of them fails. It divides no
-/// response of unknown length, and resumes such a response at its next host.
+/// response of unknown length, and resumes such a response at its next host. A layer arrives at the mirror in order
+/// anyway, so ranges would not make it faster.
 package enum ParallelRanges {
     /// Earlier releases of 2.1 take a response of unknown length for an empty one.
     private static let firstRelease: [Int] = [2, 1, 3]

@@ -1,8 +1,7 @@
 import ChunkCore
 import ImageFormat
 
-/// A plan that divides the data of a new tree: data that an earlier image's blobs contain, and data that must be stored
-/// (docs/internals/formats/image.md, "Reusing an earlier image").
+/// A plan that divides the data of a new tree into what an earlier image's blobs contain, and what must be stored.
 ///
 /// Whole chunks are stored, with the boundaries that they have in a new image. Parts of files are searched for in the
 /// stored chunks as in the earlier blobs. So a tree that is built again on top of its own image finds all its data there, and

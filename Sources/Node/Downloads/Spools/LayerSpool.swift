@@ -9,6 +9,9 @@ import Synchronization
 
 /// The download of one compressed blob, which pulls, the mirror, peers and the indexer share. It keeps the pieces in a
 /// file while the disk has the time and the room: docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
+///
+/// A node with peers or a cluster store keeps the pieces before any is requested, since they cannot be derived from the
+/// stored layer. A later peer would otherwise get them from the registry, and the indexer could make no checkpoints.
 package final class LayerSpool: PieceStore, PartProvider {
     /// Creates the file, once the first piece has to be kept. It blocks.
     package typealias DraftMaker = @Sendable () throws -> BlobDraft

@@ -2,8 +2,10 @@ import Concurrency
 import Glibc
 import LinuxSystem
 
-/// Takes the pieces of a layer to its upload in memory while the disk is too slow for them:
-/// docs/internals/formats/lazy.md, "Slow disks". Thread-safe.
+/// Takes the pieces of a layer to its upload in memory while the disk is too slow for them. Thread-safe.
+///
+/// A peer that begins its pull later gets the omitted pieces from the registry. The registry also sends them again if
+/// the upload or the download has to restart.
 final class SpoolBypass: Sendable {
     enum Decision { case pass, wait, write }
 

@@ -11,6 +11,9 @@ import Synchronization
 
 /// Serves peers the compressed layers that containerd has kept of the images that it pulled itself:
 /// docs/internals/formats/lazy.md, "Layers that containerd kept". Thread-safe.
+///
+/// With `discard_unpacked_layers` it has kept none, so the next node that needs such a layer reads it from the
+/// registry.
 package final class ContainerdBlobs: StoredParts.Store {
     private struct State {
         /// The list that `layers` was made from.

@@ -26,7 +26,7 @@ struct IndexSource: Sendable {
     var hasFreeAttestations: Bool { index.artifact == nil || index.isPacked }
 }
 
-/// The sources of lazy indexes, in the order in which they are asked: docs/internals/formats/lazy.md, "On a node".
+/// The sources of lazy indexes, in the order in which they are asked.
 package struct IndexSources: Sendable {
     /// What went wrong while sources were asked.
     struct Failures {

@@ -15,7 +15,7 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Gives the gate layers by their lazy indexes: docs/internals/formats/lazy.md, "On a node".
+/// Gives the gate layers by their lazy indexes: docs/internals/formats/lazy.md.
 package struct LazyIndexLoader: Sendable {
     package let node: ImageDependencies
     package let sources: IndexSources

@@ -1,7 +1,7 @@
 import HTTPServing
 import Telemetry
 
-/// The issuer's metrics: docs/internals/formats/identity.md, "The issuer".
+/// The issuer's metrics: docs/reference/metrics.md.
 struct IssuerMetrics: Sendable {
     let registry: MetricsRegistry = MetricsRegistry()
     let requests: MetricFamily<Counter>

@@ -1,8 +1,8 @@
 import HTTPTransfer
 import OCISpec
 
-// chunkd asks a later host of `hostsDir` for a pull only if containerd would have asked it too:
-// docs/internals/formats/mirror.md, "The order of hosts".
+// chunkd asks a later host of `hostsDir` for a pull only if containerd would have asked it too. Otherwise the error is
+// the mirror's response, and containerd asks that host itself.
 extension RegistryConfiguration {
     /// Whether this client is the mirror's, and the endpoint is one at which containerd may succeed where it fails.
     func keepsOrder(at endpoint: Endpoint) -> Bool {

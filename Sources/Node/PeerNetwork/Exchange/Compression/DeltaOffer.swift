@@ -3,6 +3,8 @@ import LinuxSystem
 
 /// The chunks of another blob against which a client can decode deltas: docs/internals/formats/peer-protocol.md,
 /// "Deltas". A value.
+///
+/// Making a delta takes the sender about four times the CPU of compression, on the same threads.
 package struct DeltaOffer: Sendable, Equatable {
     /// Limits of the bases of one chunk.
     package static let limit: (chunks: Int, bytes: Int) = (4, 4 << 20)
