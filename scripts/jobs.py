@@ -6,7 +6,7 @@ ROOT, FANOTIFY = Needs.ROOT, Needs.FANOTIFY
 PROGRAMS = '"$CHUNKD_PROGRAMS"'
 PYTEST = "scripts/pytest Tests/System"
 HISTORIES = f"{PYTEST}/histories/test_histories.py --containerd"
-LAST_RELEASE = "473ebe8f"
+LAST_RELEASE = "b92ca8f4"
 OLDER_ENGINES = ("fuse", "loop", "tree")
 
 SYSTEM = "^(KernelTests|EndToEndTests)[.]"
@@ -98,7 +98,7 @@ def without_slow(directory: str) -> str:
 
 
 def from_releases(name: str, command: str) -> list[Job]:
-    """Jobs for the last release, for 0.3.0, which had no skeletons, standby agent or pieces in its mirror, and for 0.2.0,
+    """Jobs for the last release, for 0.3.0, which had no standby agent or pieces in its mirror, and for 0.2.0,
     which mounted whole images. The first run builds that release."""
     releases = {"": LAST_RELEASE, "-0.3.0": "41d11131", "-0.2.0": "45590e44"}
     return [
