@@ -155,6 +155,12 @@ private func repairCRC(_ file: inout [UInt8], chunkCount: Int) {
     require(summary.directories > 0, "an image without a root directory")
     require(summary.inodes <= image.count / 32, "more inodes than fit")
     readAll(image, devices, summary)
+    for form in SpreadImage.Form.allCases {
+        let uuid = [UInt8](repeating: 7, count: 16)
+        // Overlapping metadata is refused.
+        guard let spread = image.withUnsafeBytes({ try? SpreadImage.write($0, form: form, uuid: uuid) }) else { return }
+        require(spread.count % Limits.blockSize == 0 && spread.count <= 2 * image.count + 128 << 10, "a spread size")
+    }
 }
 
 /// Reads everything of a bootstrap that was found good, as `chunkctl image extract` does.

@@ -40,10 +40,29 @@ struct MountedTree {
         try Command("fsck.erofs", devices.map { "--device=" + $0 } + [image]).require()
     }
 
-    /// Mounts it, and compares what system calls return with the tree.
+    /// Mounts a bootstrap as it is, or spread.
+    static func mount(_ image: String, _ devices: [String], _ form: SpreadImage.Form?, at target: String) throws {
+        guard let form else { return try Mount.erofs(image: image, devices: devices, at: target) }
+        let bootstrap = try File(path: image, flags: O_RDONLY).contents(limit: Limits.maxBootstrapSize)
+        let path = "\(image).\(form)"
+        let uuid = [UInt8](repeating: 1, count: 16)
+        try write(try bootstrap.withUnsafeBytes { try SpreadImage.write($0, form: form, uuid: uuid) }, to: path)
+        guard form == .nested else { return try Mount.erofs(image: path, devices: devices + [image], at: target) }
+        let loop = try LoopDevice(on: try File(path: path, flags: O_RDONLY), isDirect: false)
+        let outer = try Mount.detachedErofs(image: loop.path, devices: [])
+        defer { withExtendedLifetime((loop, outer)) {} }
+        try Mount.erofs(
+            image: "/proc/self/fd/\(outer.descriptor)/\(SpreadImage.fileName)", devices: devices + [image], at: target)
+    }
+
+    /// Mounts it in each form, and compares what system calls return with the tree.
     func compareWithKernel() throws {
-        let target = try scratch.makeDirectory("mount")
-        try Mount.erofs(image: image, devices: devices, at: target)
+        for form in [nil] + SpreadImage.Form.allCases { try compare(form) }
+    }
+
+    private func compare(_ form: SpreadImage.Form?) throws {
+        let target = try scratch.makeDirectory("mount-" + (form.map { "\($0)" } ?? "dense"))
+        try Self.mount(image, devices, form, at: target)
         defer { try? Mount.unmount(target, lazily: true) }
         var links = [Int](repeating: 0, count: tree.inodes.count)
         for node in tree.inodes {
@@ -67,6 +86,7 @@ struct MountedTree {
             #expect(try path.entries() == entries.map(\.name), "\(path)")
             pending += entries.map { (path.appending($0.name), $0.inode) }
         }
+        if form != nil { #expect(Set(numbers.values.map { Double(1 << 63 | $0) }).count == numbers.count) }
     }
 
     private func compare(_ path: BytePath, _ node: FileTree.Node, _ status: stat) throws {

@@ -6,8 +6,6 @@ extension BootstrapValidator {
     /// Chunk format bits: block count of a chunk as a power of two, and 8-byte entries with a device.
     private static let chunkBitsMask: UInt32 = 0x1F
     private static let chunkIndexesFlag: UInt32 = 0x20
-    /// A chunk without data.
-    private static let hole = UInt32.max
 
     /// Checks the data of a regular file, which is flat in the bootstrap or in chunks.
     mutating func checkFileData(_ inode: Inode) throws(ErofsError) {
@@ -53,24 +51,17 @@ extension BootstrapValidator {
             throw ErofsError(.badInode, inode.place, "chunk-based file without the superblock's feature")
         }
         guard inode.size > 0 else { return }
-        let hasIndexes = format & Self.chunkIndexesFlag != 0
-        let unit: UInt64 = hasIndexes ? 8 : 4
-        let bits = 12 + UInt64(format & Self.chunkBitsMask)
-        let count = ((inode.size - 1) >> bits) + 1
-        let table = (inode.bodyOffset + unit - 1) / unit * unit
-        guard count <= bytes.count / unit, bytes.contains(table, count * unit) else {
+        let table = ChunkTable(of: inode)
+        let (start, count) = (table.offset(of: 0), table.count)
+        guard count <= bytes.count / table.entrySize, bytes.contains(start, count * table.entrySize) else {
             throw ErofsError(
-                .outsideImage, inode.place, "table of \(count) chunks at \(table), the image has \(bytes.count) bytes")
+                .outsideImage, inode.place, "table of \(count) chunks at \(start), the image has \(bytes.count) bytes")
         }
-        try charge(count * unit, inode.place)
+        try charge(count * table.entrySize, inode.place)
         summary.extents += Int(count)
         for number in 0..<count {
-            let at = table + number * unit
-            let block: UInt32 = try bytes.integer(at: hasIndexes ? at + 4 : at, inode.place)
-            if block == Self.hole { continue }
-            let device: UInt16 = hasIndexes ? try bytes.integer(at: at + 2, inode.place) : 0
-            let used = min(inode.size - (number << bits), 1 << bits)
-            try checkExtent(inode, chunk: number, device: device, block: block, used: used)
+            guard let (device, block) = try table.chunk(number, in: bytes) else { continue }
+            try checkExtent(inode, chunk: number, device: device, block: block, used: table.size(of: number))
         }
     }
 

@@ -111,8 +111,7 @@ package struct BootstrapValidator {
     }
 
     private func checkDevices() throws(ErofsError) {
-        let hasTable = superblock.featureIncompat & Superblock.Incompatible.deviceTable != 0
-        let found = hasTable ? Int(superblock.extraDevices) : 0
+        let found = superblock.deviceCount
         guard found == devices.count else {
             throw ErofsError(.badDevices, "superblock", "names \(found) devices, expected \(devices.count)")
         }

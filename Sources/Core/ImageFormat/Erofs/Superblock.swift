@@ -53,6 +53,8 @@ package struct Superblock: Equatable, Sendable {
     let xattrPrefixCount: UInt8
     let packedNid: UInt64
 
+    /// The entries of the device table.
+    var deviceCount: Int { featureIncompat & Incompatible.deviceTable != 0 ? Int(extraDevices) : 0 }
     /// Byte offset of the device table.
     package var deviceTableOffset: UInt64 { UInt64(deviceTableSlot) * DeviceSlot.size }
     /// Byte offset from which inode numbers count.

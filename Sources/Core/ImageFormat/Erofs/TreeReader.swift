@@ -21,7 +21,6 @@ package struct FilePiece: Equatable, Sendable {
 /// Reads inodes, directories and the places of data. The bootstrap must have passed `BootstrapValidator`.
 struct TreeReader {
     private static let blockSize = UInt64(Limits.blockSize)
-    private static let hole = UInt32.max
 
     let bytes: ImageBytes
     let superblock: Superblock
@@ -93,20 +92,14 @@ struct TreeReader {
             return take(
                 FilePiece(offset: tail, count: inode.size - tail, device: 0, deviceOffset: inode.bodyOffset))
         }
-        // Chunk tables with 8-byte entries name a device; those with 4-byte entries mean the bootstrap.
-        let unit: UInt64 = inode.union & 0x20 != 0 ? 8 : 4
-        let bits = 12 + UInt64(inode.union & 0x1F)
-        let table = (inode.bodyOffset + unit - 1) / unit * unit
+        let table = ChunkTable(of: inode)
         guard range.lowerBound < min(range.upperBound, inode.size) else { return }
-        for number in range.lowerBound >> bits...(min(range.upperBound, inode.size) - 1) >> bits {
-            let at = table + number * unit
-            let block: UInt32 = try bytes.integer(at: at + unit - 4, inode.place)
-            if block == Self.hole { continue }
-            let device = unit == 8 ? Int(try bytes.integer(at: at + 2, as: UInt16.self, inode.place)) : 0
+        for number in range.lowerBound >> table.bits...(min(range.upperBound, inode.size) - 1) >> table.bits {
+            guard let chunk = try table.chunk(number, in: bytes) else { continue }
             take(
                 FilePiece(
-                    offset: number << bits, count: min(inode.size - (number << bits), 1 << bits), device: device,
-                    deviceOffset: UInt64(block) * Self.blockSize))
+                    offset: number << table.bits, count: table.size(of: number), device: Int(chunk.device),
+                    deviceOffset: UInt64(chunk.block) * Self.blockSize))
         }
     }
 
