@@ -489,7 +489,9 @@ let package = Package(
                 "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
-        tests("GateTests", ["ChunkCore", "Gate", "Integrity", "LinuxSystem", "ReadInterception", "TestSupport"]),
+        tests(
+            "GateTests",
+            ["ChunkCore", "Gate", "ImageFormat", "Integrity", "LinuxSystem", "ReadInterception", "TestSupport"]),
         tests("GossipTests", ["ChunkCore", "Gossip", "TestSupport"], exclude: ["Membership/Transcripts"]),
         tests(
             "HTTPServingTests",

@@ -155,7 +155,6 @@ def failures(name: str) -> Row:
 
 SLOW_LINKS = Row("Python from a peer, when every link has 200 Mbit/s", "slow-links", "later")
 BUILDS = [Row(f"Eight steps on a base of 30,000 files, `{engine}`", "builds", engine) for engine in CLOUD_ENGINES]
-SKELETONS = [Row("First start, indexed: Python", "skeletons", "first"), Row("From a peer", "skeletons", "later")]
 EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
                copies("No index, registry at 50 ms", "unindexed")]
 MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
@@ -282,7 +281,6 @@ MAIN_TABLES = {
 }
 # The same for docs/reference/results.md.
 FURTHER_TABLES = {
-    "skeletons": ("With skeletons", "Without", SKELETONS),
     "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
     "fleet": ("chunkd", "containerd", FLEET),
     "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),

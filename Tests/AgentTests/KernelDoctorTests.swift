@@ -31,14 +31,6 @@ import Testing
         #expect(found("6.17.13", .loopDevices) == [false, false] && found("6.17.13", .events) == [false, false])
     }
 
-    @Test func missingSkeletonsAreReportedWithTheirEffect() {
-        #expect(KernelDoctor.inodeCheck([:]) == nil && KernelDoctor.inodeCheck([.skeletonErrors: 0]) == nil)
-        for counter: GateProtocol.Counter in [.skeletonsUnsupported, .skeletonErrors] {
-            #expect(KernelDoctor.inodeCheck([counter: 1])?.found.contains("du -x") == true)
-        }
-        #expect(KernelDoctor.inodeCheck([.skeletonOmissions: 3])?.found.hasPrefix("3 files") == true)
-    }
-
     @Test func unsafeMountsFail() {
         let counters: [GateProtocol.Counter: UInt64] = [.kernelDefect: 1, .deviceFiles: 0, .unsafeMounts: 2]
         let check: DoctorCheck = KernelDoctor.check(counters)

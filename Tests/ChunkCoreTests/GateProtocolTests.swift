@@ -26,13 +26,12 @@ import Testing
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,
             .openNamed(manifest: digest, mount: true, names: [digest, digest]),
             .extendDeadline(from: 30_000, to: 600_000), .checkChain(manifest: digest, chains: [digest, digest]),
-            .expectSkeletons([digest, digest]),
             .openPull(manifest: digest), .keepImages, .findLayer(manifest: digest, chain: digest), .awaitDeletion,
             .endPull(manifest: digest), .removeRecord(process: 7, nil),
             .removeRecord(process: 1 << 22, .init(namespace: "k8s.io", snapshotter: "chunkd", chain: digest)),
             .addLayer(.init(id: 1 << 40, chain: digest, manifest: digest, isRestored: true, below: [3, 2])),
-            .mountLayers([4, 1 << 41]), .awaitSkeletons(.init(lowers: [3, 1]), mayWait: true),
-            .showSnapshot(id: 5, .init(lowers: [], image: digest), isWritable: true),
+            .mountLayers([4, 1 << 41]), .migrateSnapshots(.init(lowers: [3, 1]), mayWait: true),
+            .migrateSnapshots(.init(lowers: [], image: digest), mayWait: false),
         ] + [namespace].compactMap { $0 }.map { .mapLayers(id: 9, lowers: [4, 2], namespace: $0) }
     }
 

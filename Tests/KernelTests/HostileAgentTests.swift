@@ -133,9 +133,8 @@ struct HostileAgentTests {
 
         // The true ones, and no others, make it a layer that is there.
         let here = try victim.agent.open(wanted, mount: false)
-        let skeleton = "\(victim.gate.state)/gate/lower/\(wanted.digest.hex)\\s"
         let container = try await victim.prepare("d", parent: try await victim.pull(wanted))
-        #expect(container.options.last == "lowerdir=\(skeleton):\(here.path)" && here.path != planted.path)
+        #expect(container.options.last == "lowerdir=\(here.path)" && here.path != planted.path)
         #expect(paths(container).allSatisfy { $0.hasPrefix(victim.gate.state + "/gate/") })
     }
 

@@ -95,12 +95,6 @@ struct TenantTests {
             if case .reply(let errno, _, _) = event { Int32(errno) } else { 0 }
         }
 
-        func skeleton(_ id: UInt64) throws -> GateProtocol.SkeletonState? {
-            let answer = try snapshotter.ask(.awaitSkeletons(.init(lowers: [id]), mayWait: true))
-            guard case .reply(0, let value, _) = answer else { return nil }
-            return GateProtocol.SkeletonState(rawValue: value)
-        }
-
         func text(_ path: String) -> String { TemporaryDirectory.text(of: "\(gate.state)/gate/\(path)") }
         func names(_ path: String) -> [String]? { try? Directory.names("\(gate.state)/gate/\(path)") }
     }
@@ -119,7 +113,7 @@ struct TenantTests {
         let fault = try node.stall(slow.adding(1), of: node.snapshotter)
         try node.snapshotter.send(slow.adding(1), number: 78)
         #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
-        #expect(try node.skeleton(2) == .ready && node.text("lower/2/fs/small") == "small")
+        #expect(node.text("lower/2/fs/small") == "small")
         #expect(try node.snapshotter.ask(.removeSnapshot(id: 2)) == .reply(errno: 0, value: 1, message: ""))
         #expect(try node.finish(fault, of: node.snapshotter) == 0)
         #expect(try node.snapshotter.event { event, number in number == 78 ? event : nil } == Self.done)
@@ -142,55 +136,13 @@ struct TenantTests {
         let node = try Node()
         defer { node.gate.killAndUnmount() }
         try [slow, small].forEach(node.pull)
-        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done && node.skeleton(1) == .ready)
+        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done)
         let fault = try node.stall(.removeSnapshot(id: 1), of: node.snapshotter, at: "ftruncate", in: "admin")
         #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
         #expect(node.text("lower/2/fs/small") == "small")
         #expect(!node.hasReplied(to: node.snapshotter), "the space is not free yet")
         #expect(try node.finish(fault, of: node.snapshotter) == 0)
         #expect(node.names("blobs")?.count == 1)
-    }
-
-    /// Adds a layer, and holds the build of its skeleton. Nil if the pool's idle thread has ended before the build.
-    private func stallSkeleton(_ id: UInt64, on node: Node) throws -> SystemCallFault? {
-        let image = Image("slow \(id)")
-        try node.pull(image)
-        let layer = GateProtocol.SnapshotLayer(
-            id: id, chain: image.layer, manifest: image.digest, isRestored: true, below: [])
-        try #require(try node.snapshotter.ask(.addLayer(layer)) == Self.done)
-        try #require(node.errno(try node.snapshotter.ask(.mountLayers([id]))) == 0)
-        // This starts a thread of the pool, and builds nothing, since that layer is not mounted.
-        try #require(try node.skeleton(99) == .missing)
-        let fault = try? SystemCallFault(
-            .stall, of: ["mkdir", "mkdirat"], inThreads: "skeletons", of: node.gate.child())
-        guard let fault else { return nil }
-        try node.snapshotter.send(.awaitSkeletons(.init(lowers: [id]), mayWait: true), number: 78)
-        _ = Wait.until(.seconds(20)) { fault.isReached || node.names("lower/\(id)s") != nil }
-        if fault.isReached { return fault }
-        fault.end()
-        return nil
-    }
-
-    @Test func aLayerIsFoundWhileAnothersCanceledSkeletonEnds() throws {
-        let node = try Node()
-        defer { node.gate.killAndUnmount() }
-        try node.pull(small)
-        let unmounted = GateProtocol.SnapshotLayer(
-            id: 99, chain: small.layer, manifest: small.digest, isRestored: true, below: [])
-        try #require(try node.snapshotter.ask(.addLayer(unmounted)) == Self.done)
-        var (id, stalled): (UInt64, SystemCallFault?) = (0, nil)
-        while stalled == nil, id < 10 {
-            id += 1
-            stalled = try stallSkeleton(id, on: node)
-        }
-        let fault: SystemCallFault = try #require(stalled)
-        try node.snapshotter.send(.removeSnapshot(id: id), number: Node.late)
-        #expect(try node.snapshotter.ask(.findLayer(manifest: small.digest, chain: small.layer)) == Self.done)
-        #expect(!node.hasReplied(to: node.snapshotter), "the removal came first")
-        fault.end()
-        #expect(try node.snapshotter.event { event, number in number == 78 ? node.errno(event) : nil } == 0)
-        #expect(Wait.until(.seconds(20)) { node.names("lower")?.contains { $0.hasSuffix("\(id)s") } == false })
-        #expect(try node.agent.counters()[.skeletonErrors] ?? 0 == 0)
     }
 
     @Test func aSnapshotIsMeasuredAndSealedWhileAnotherIsMeasured() throws {
@@ -244,8 +196,8 @@ struct TenantTests {
         let node = try Node()
         defer { node.gate.killAndUnmount() }
         try [slow, small].forEach(node.pull)
-        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done && node.skeleton(1) == .ready)
-        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done && node.skeleton(2) == .ready)
+        #expect(try node.snapshotter.ask(slow.adding(1)) == Self.done)
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
         let fault = try SystemCallFault(.stall, of: ["mkdir", "mkdirat"], inThreads: "view", of: try node.gate.child())
         let texts = Monitor<[String]>([])
         func read(_ name: String, of image: Image) throws {
@@ -316,47 +268,32 @@ struct TenantTests {
 
     // MARK: Inodes
 
-    private func inodes(of disk: LoopFileSystem) throws -> (free: Int, total: Int) {
-        var status = statvfs()
-        try retrying("statvfs") { statvfs(disk.path, &status) }
-        return (Int(status.f_ffree), Int(status.f_files))
-    }
-
-    @Test func aSkeletonIsNotBegunUntilATenthOfTheInodesWouldBeLeft() throws {
+    @Test func theFilesOfALayerTakeNoInodesOfTheDisk() throws {
         let disk = try LoopFileSystem(.ext4, size: 16 << 20)
         let node = try Node(state: disk.path + "/state")
         defer { withExtendedLifetime(disk) { node.gate.killAndUnmount() } }
-        let total: Int = try inodes(of: disk).total
-        let ballast: String = disk.path + "/others"
-        try Directory.create(ballast, mode: 0o700)
-        for number in 0..<total * 15 / 100 { _ = try File(path: "\(ballast)/\(number)", flags: O_CREAT | O_WRONLY) }
-        let many = Image("many", entries: total * 80 / 100)
-        try [many, small].forEach(node.pull)
-        #expect(try node.snapshotter.ask(many.adding(1)) == Self.done)
-        for _ in 0..<3 { #expect(try node.skeleton(1) == .missing) }
-        #expect(try inodes(of: disk).free > total * 80 / 100)
-        #expect(try node.agent.counters()[.skeletonErrors] == 1)
-        #expect(Wait.until(.seconds(20)) { node.gate.process.log.contains("too few inodes") })
-        #expect(node.text("lower/1/fs/many") == "many")
-        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done && node.skeleton(2) == .ready)
-
-        try Directory.removeFlat(ballast)
-        #expect(try node.skeleton(1) == .ready)
-    }
-
-    @Test func aBuildThatHasFailedIsNotRepeatedForEachRequest() throws {
-        let disk = try LoopFileSystem(.ext4, size: 16 << 20)
-        let node = try Node(state: disk.path + "/state")
-        defer { withExtendedLifetime(disk) { node.gate.killAndUnmount() } }
-        // Each directory takes a block of at least 1 KiB, and chunkgate leaves a sixteenth of the disk.
-        let many = Image("many", entries: 2500, of: .directory)
-        try node.pull(many)
-        try File(path: disk.path + "/others", flags: O_CREAT | O_WRONLY).allocate(disk.availableBytes() - (2 << 20))
-        #expect(try node.snapshotter.ask(many.adding(1)) == Self.done)
-        for _ in 0..<3 {
-            #expect(try node.skeleton(1) == .missing)
-            #expect(try node.snapshotter.ask(.awaitDeletion) == Self.done)
+        func freeInodes() throws -> Int {
+            var status = statvfs()
+            try retrying("statvfs") { statvfs(disk.path, &status) }
+            return Int(status.f_ffree)
         }
-        #expect(try node.agent.counters()[.skeletonErrors] == 1)
+        let before = try freeInodes()
+        let many = Image("many", entries: before + 1)
+        try node.pull(many)
+        #expect(try node.snapshotter.ask(many.adding(1)) == Self.done)
+        #expect(node.text("lower/1/fs/many") == "many" && node.names("lower/1/fs")?.count == before + 2)
+        #expect(try before - freeInodes() < 40)
+    }
+
+    @Test func aLayerIsAddedWhileAnothersInodesAreSpread() throws {
+        let node = try Node()
+        defer { node.gate.killAndUnmount() }
+        let large = Image("large", entries: 1200, attributeBytes: 4000)
+        try [large, small].forEach(node.pull)
+        #expect(try node.snapshotter.ask(large.adding(1, isRestored: true)) == Self.done)
+        let fault = try node.stall(.mountLayers([1]), of: node.snapshotter, at: "unlink")
+        #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
+        #expect(try node.finish(fault, of: node.snapshotter) == 0)
+        #expect(node.text("lower/1/fs/large") == "large")
     }
 }

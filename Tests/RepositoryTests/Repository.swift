@@ -30,7 +30,7 @@ enum Repository {
 
     static var documents: [String] {
         [
-            "README.md", "CONTRIBUTING.md", "Benchmarks/README.md", "Tests/Releases/README.md",
+            "README.md", "CHANGELOG.md", "CONTRIBUTING.md", "Benchmarks/README.md", "Tests/Releases/README.md",
             "charts/chunkd/README.md", "packaging/README.md",
         ]
             + files(in: "docs", ending: [".md"])

@@ -104,7 +104,7 @@ def mount(found: Any, target: Path, is_writable: bool = False) -> None:
     if "rbind" in found.options:
         status = LIBC.mount(found.source.encode(), bytes(target), None, MS_BIND, None)
     else:
-        lowers = lower_directories(found, with_skeletons=True)
+        lowers = lower_directories(found)
         parent = os.path.commonpath([os.path.dirname(path) for path in lowers])
         options = [option for option in found.options if not option.startswith("lowerdir=") and option != "ro"]
         options.append("lowerdir=" + ":".join(os.path.relpath(path, parent) for path in lowers))
@@ -114,11 +114,10 @@ def mount(found: Any, target: Path, is_writable: bool = False) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), str(found))
 
 
-def lower_directories(found: Any, with_skeletons: bool = False) -> list[str]:
+def lower_directories(found: Any) -> list[str]:
     """Of a snapshot's mount, nearest first."""
     lowers = [str(option).removeprefix("lowerdir=") for option in found.options if option.startswith("lowerdir=")]
-    paths = lowers[0].split(":") if lowers else [found.source]
-    return [path for path in paths if with_skeletons or not re.search(r"/([0-9]+|[0-9a-f]{64})\\?s$", path)]
+    return lowers[0].split(":") if lowers else [found.source]
 
 
 @dataclass(frozen=True)

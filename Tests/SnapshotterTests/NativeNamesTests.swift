@@ -44,7 +44,7 @@ struct NativeNamesTests {
             let top = try await rig.pull(image.labels)
             let mounts = try await rig.service.prepare("\(image.manifest)", parent: top, labels: [:])
             let name = image.manifest.hex.prefix(4)
-            #expect(mounts.first?.options.last == "lowerdir=/k/\(name):/i/\(name)")
+            #expect(mounts.first?.options.last == "lowerdir=/i/\(name)")
         }
         for layer in [0, 1] {
             let error = await failure { _ = try await rig.service.view("v", parent: rig.name(10, layer), labels: [:]) }
@@ -65,7 +65,7 @@ struct NativeNamesTests {
             #expect(error?.code == .exists)
         }
         let mounts = try await rig.service.prepare("c", parent: rig.name(10, 2), labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/k/0a0a:/i/0a0a")
+        #expect(mounts.first?.options.last == "lowerdir=/i/0a0a")
     }
 
     @Test("a wrong name from an earlier release is reported and serves only existing containers, until it is removed")
@@ -91,7 +91,7 @@ struct NativeNamesTests {
         #expect(!rig.service.counters.hasMislabelledImages)
         let mounts = try await rig.service.prepare("new", parent: try await rig.pull(base.labels), labels: [:])
         let id = try await rig.ledger.record(name).id
-        #expect(mounts.first?.options.last == "lowerdir=/k/\(id):/l/\(id)")
+        #expect(mounts.first?.options.last == "lowerdir=/l/\(id)")
     }
 
     @Test("annotations of a layer do not choose the owners of its files")

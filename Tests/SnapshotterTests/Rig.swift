@@ -30,11 +30,10 @@ final class ScriptedHost: SnapshotHost {
         /// The images that were asked for lost layers.
         var refetched: [Digest] = []
         var addFailure: SnapshotError?
-        var skeletons = GateProtocol.SkeletonState.ready
-        /// For each request for skeletons, whether it may wait.
-        var skeletonWaits: [Bool] = []
-        var hasViews = true
-        var isPlain = false
+        var needsMetacopy = false
+        /// The snapshots of each request for a migration, and whether it may wait.
+        var migrations: [(ids: [UInt64], mayWait: Bool)] = []
+        var lastMounted: [UInt64] = []
         var deletionsAwaited = 0
         var listings = 0
         /// Manifests of incomplete images while chunkd is absent.
@@ -122,32 +121,22 @@ final class ScriptedHost: SnapshotHost {
         }
     }
     func mountLayers(_ ids: [UInt64]) async throws(SnapshotError) -> Bool {
+        state.withLock { $0.lastMounted = ids }
         let layers = try attempt { state in ids.compactMap { state.added[$0] } }
         guard layers.count == ids.count else { throw SnapshotError(.notFound, "a layer is missing") }
         return try attempt { $0.stranded.isDisjoint(with: layers.map(\.manifest)) }
     }
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String {
-        (id.map { "/m/\($0)" } ?? "") + (isEscaped ? "/k/" : "/plain/") + name.prefix(4)
-    }
-    func awaitSkeletons(
-        of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup) {
+    let emptyDirectory = "/v/e"
+    func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool {
         try attempt { state in
-            state.skeletonWaits.append(mayWait)
-            return (state.skeletons, .eitherWay)
+            state.migrations.append((stack.lowers, mayWait))
+            return state.needsMetacopy
         }
     }
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
     ) async throws(SnapshotError) -> [String] {
         stack.lowers.map { "/m/\(id)/\($0)" } + (stack.image == nil ? [] : ["/m/\(id)/i"])
-    }
-    func show(
-        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
-    ) async throws(SnapshotError) -> ShownSnapshot? {
-        try attempt {
-            $0.hasViews ? ShownSnapshot(path: "/v/\(id)", plainBase: $0.isPlain && !isWritable ? "/v/e" : nil) : nil
-        }
     }
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
         try attempt { state in
@@ -173,14 +162,13 @@ struct Rig {
     let host = ScriptedHost()
     let service: SnapshotService
 
-    init(in directory: TemporaryDirectory? = nil, firstID: UInt64 = 1, idMapsSkipSubmounts: Bool = false) throws {
+    init(in directory: TemporaryDirectory? = nil, firstID: UInt64 = 1) throws {
         let directory = try directory ?? TemporaryDirectory(prefix: "snapshots")
         self.directory = directory
         ledger = try SnapshotLedger(path: directory.path + "/snapshots.sqlite", firstID: firstID)
         let time = Mutex<Int64>(1_700_000_000_000_000_000)
         service = SnapshotService(
             ledger: ledger, host: host, logger: Logger(label: "test") { _ in SwiftLogNoOpLogHandler() },
-            idMapsSkipSubmounts: idMapsSkipSubmounts,
             now: {
                 time.withLock { time in
                     time += 1_000_000_001

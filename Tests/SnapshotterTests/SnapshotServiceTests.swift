@@ -143,8 +143,8 @@ struct OCIImageSnapshotTests {
         #expect(try await rig.pull(other.labels) == "\(other.chains[2])")
         #expect(try await rig.ledger.record("\(other.chains[2])").parent == "\(app.chains[1])")
         let expected = [
-            (app.chains[2], "/k/3:/l/3:/k/2:/l/2:/k/1:/l/1"), (app.chains[1], "/k/2:/l/2:/k/1:/l/1"),
-            (other.chains[2], "/k/4:/l/4:/k/2:/l/2:/k/1:/l/1"),
+            (app.chains[2], "/l/3:/l/2:/l/1"), (app.chains[1], "/l/2:/l/1"),
+            (other.chains[2], "/l/4:/l/2:/l/1"),
         ]
         for (number, (chain, lowers)) in expected.enumerated() {
             let mounts = try await rig.service.prepare("c\(number)", parent: "\(chain)", labels: [:])
@@ -187,7 +187,7 @@ struct OCIImageSnapshotTests {
 
     @Test("layers stack on a base that containerd has unpacked, also in a user namespace")
     func unpackedBase() async throws {
-        let rig = try Rig(idMapsSkipSubmounts: true)
+        let rig = try Rig()
         let base = rig.addOCIImage(1, layers: [10])
         _ = try await rig.service.prepare("x", parent: "", labels: [:])
         try await rig.service.commit("x", as: "\(base.chains[0])", parent: "", labels: base.labels[0])
@@ -195,11 +195,11 @@ struct OCIImageSnapshotTests {
         let top = try await rig.pull(app.labels)
         #expect(top == "\(app.chains[2])")
         let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/k/3:/l/3:/k/2:/l/2:/s/1/fs")
+        #expect(mounts.first?.options.last == "lowerdir=/l/3:/l/2:/s/1/fs")
         let labels = Dictionary(
             uniqueKeysWithValues: ["uid", "gid"].map { ("containerd.io/snapshot/\($0)mapping", "0:200000:65536") })
         let mapped = try await rig.service.prepare("u", parent: top, labels: labels)
-        #expect(mapped.first?.options.last == "lowerdir=/m/5/plain/3:/m/5/3:/m/5/plain/2:/m/5/2:/m/5/1")
+        #expect(mapped.first?.options.last == "lowerdir=/m/5/3:/m/5/2:/m/5/1")
     }
 
     @Test("containerd unpacks a layer whose file system cannot be made, and no snapshot is left of it")
@@ -209,6 +209,7 @@ struct OCIImageSnapshotTests {
         rig.host.state.withLock { $0.addFailure = SnapshotError(.unavailable, "too deep") }
         #expect(try await rig.pull(app.labels) == "prepared")
         await #expect(throws: SnapshotError.self) { try await rig.service.stat("\(app.chains[0])") }
+        rig.service.counters.count { #expect($0.unpackedImages.map(\.reason) == ["too deep"]) }
     }
 
     @Test("no layer is stacked on a native image, whose lower snapshots show more than their names say")
@@ -243,7 +244,7 @@ struct OCIImageSnapshotTests {
         #expect(error?.code == .unavailable)
         rig.host.state.withLock { $0.isUndecided = false }
         let mounts = try await rig.service.view("c", parent: top, labels: [:])
-        #expect(mounts.first?.options.last == "lowerdir=/k/3:/l/3:/k/1:/l/1")
+        #expect(mounts.first?.options.last == "lowerdir=/l/3:/l/1")
         #expect(rig.host.state.withLock { $0.refetched } == [rig.digest(2), rig.digest(2)])
     }
 
@@ -291,8 +292,8 @@ struct ImageSnapshotTests {
         let mounts = try await rig.service.prepare("c", parent: top, labels: [:])
         #expect(
             mounts.first?.options == [
-                "index=off", "xino=on", "metacopy=on", "workdir=/s/4/work", "upperdir=/s/4/fs",
-                "lowerdir=/k/0a0a:/i/0a0a",
+                "index=off", "xino=on", "workdir=/s/4/work", "upperdir=/s/4/fs",
+                "lowerdir=/i/0a0a",
             ])
         #expect(rig.host.state.withLock { $0.made } == [4: .image(image.manifest)])
         let view = try await rig.service.view("v", parent: top, labels: [:])
@@ -329,7 +330,7 @@ struct ImageSnapshotTests {
         _ = try await rig.service.prepare("x", parent: top, labels: [:])
         try await rig.service.commit("x", as: "X", parent: "", labels: [:])
         let above = try await rig.service.prepare("c", parent: "X", labels: [:])
-        #expect(above.first?.options.last == "lowerdir=/s/4/fs:/k/0a0a:/i/0a0a")
+        #expect(above.first?.options.last == "lowerdir=/s/4/fs:/i/0a0a")
         let other = rig.addImage(30)
         let error = await #expect(throws: SnapshotError.self) {
             try await rig.service.prepare("y", parent: "X", labels: other.labels[0])
@@ -434,17 +435,17 @@ struct UserNamespaceSnapshotTests {
                 SnapshotMount(
                     type: "overlay", source: "overlay",
                     options: [
-                        "index=off", "xino=on", "metacopy=on", "uidmap=0:200000:65536", "gidmap=0:300000:65536",
+                        "index=off", "xino=on", "uidmap=0:200000:65536", "gidmap=0:300000:65536",
                         "workdir=/s/4/work",
-                        "upperdir=/s/4/fs", "lowerdir=/m/4/plain/0a0a:/m/4/i",
+                        "upperdir=/s/4/fs", "lowerdir=/i/0a0a/.",
                     ])
             ])
         #expect(rig.host.state.withLock { $0.roots } == [4: 200_000])
-        #expect(try await rig.service.mounts("c") == container + [.noOperation])
+        #expect(try await rig.service.mounts("c") == container)
         let view = try await rig.service.view("v", parent: top, labels: wanted)
         #expect(
             view.first?.type == "overlay"
-                && view.first?.options[3...5] == ["uidmap=0:200000:65536", "gidmap=0:300000:65536", "ro"])
+                && view.first?.options[2...4] == ["uidmap=0:200000:65536", "gidmap=0:300000:65536", "ro"])
         #expect(try await rig.service.mounts("v") == view)
         // Without anything below there is nothing to mount with other owners: the directory has the right one.
         let empty = try await rig.service.prepare("e", parent: "", labels: wanted)
@@ -452,20 +453,17 @@ struct UserNamespaceSnapshotTests {
         #expect(rig.host.state.withLock { $0.roots[6] } == 200_000)
     }
 
-    @Test(
-        "without skeletons, layers above an image are refused where containerd would lose the image",
-        arguments: [false, true])
-    func submounts(areSkipped: Bool) async throws {
-        let rig = try Rig(idMapsSkipSubmounts: areSkipped)
-        rig.host.state.withLock { $0.skeletons = .unsupported }
+    @Test("layers above a native image are mapped by chunkgate, since some versions of containerd would lose the image")
+    func submounts() async throws {
+        let rig = try Rig()
         let top = try await rig.pull(rig.addImage(10).labels)
         _ = try await rig.service.prepare("x", parent: top, labels: [:])
         try await rig.service.commit("x", as: "X", parent: "", labels: [:])
         let wanted = labels("0:200000:65536", "0:200000:65536")
         let whole = try await rig.service.prepare("whole", parent: top, labels: wanted)
         #expect(whole.first?.options.last == "lowerdir=/i/0a0a/.")
-        let mounts = try? await rig.service.prepare("c", parent: "X", labels: wanted)
-        #expect(mounts?.first?.options.last == (areSkipped ? nil : "lowerdir=/s/4/fs:/i/0a0a"))
+        let mounts = try await rig.service.prepare("c", parent: "X", labels: wanted)
+        #expect(mounts.first?.options.last == "lowerdir=/m/6/4:/m/6/i")
     }
 
     @Test("where containerd has changed the owners itself they are not changed again")
@@ -477,8 +475,8 @@ struct UserNamespaceSnapshotTests {
         let container = try await rig.service.prepare("c", parent: top, labels: wanted)
         #expect(
             container.first?.options == [
-                "index=off", "xino=on", "metacopy=on", "workdir=/s/4/work", "upperdir=/s/4/fs",
-                "lowerdir=/k/0a0a:/i/0a0a",
+                "index=off", "xino=on", "workdir=/s/4/work", "upperdir=/s/4/fs",
+                "lowerdir=/i/0a0a",
             ])
         #expect(try await rig.service.mounts("c") == container)
     }

@@ -88,6 +88,7 @@ int clinux_set_file_attribute(int fd, const char *name, const void *value, size_
 }
 int clinux_remove_file_attribute(int fd, const char *name) { return fremovexattr(fd, name); }
 int clinux_sync_file_system(int fd) { return syncfs(fd); }
+int clinux_end_with_parent(void) { return (int)syscall(SYS_prctl, PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0); }
 int clinux_is_open_elsewhere(int fd) {
     if (fcntl(fd, F_SETLEASE, F_WRLCK) < 0) return errno == EAGAIN ? 1 : -1;
     return fcntl(fd, F_SETLEASE, F_UNLCK) < 0 ? -1 : 0;
@@ -147,7 +148,7 @@ int clinux_is_mount_point(const char *path) {
 // The process that a namespace needs while its maps are written. It shares our descriptors, so it must not outlive us.
 static int occupy(void *parent) {
     struct timespec limit = {.tv_sec = 60};
-    syscall(SYS_prctl, PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
+    clinux_end_with_parent();
     if (syscall(SYS_getppid) == (long)parent) syscall(SYS_nanosleep, &limit, NULL);
     return 0;
 }

@@ -3,7 +3,7 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// chunkgate's programs in one binary: the supervisor, its child the worker, and the worker's `PlainLayerProgram`.
+/// chunkgate's programs in one binary: the supervisor, its child the worker, and the worker's `CopyUpProgram`.
 package enum GateProgram {
     private enum ExitStatus {
         static let failed: Int32 = 1
@@ -25,8 +25,8 @@ package enum GateProgram {
         if let version = environment[SupervisorProtocol.variable] {
             return work(arguments, environment, supervisorVersion: Int(version) ?? 1)
         }
-        if environment[PlainLayerProgram.variable] != nil {
-            do throws(SystemError) { try PlainLayerProgram.run(arguments) } catch {
+        if environment[CopyUpProgram.variable] != nil {
+            do throws(SystemError) { try CopyUpProgram.run(arguments) } catch {
                 complain("\(error)")
                 return ExitStatus.failed
             }

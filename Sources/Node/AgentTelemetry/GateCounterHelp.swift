@@ -47,9 +47,6 @@ extension GateProtocol.Counter {
         case .kernelDefect: "The kernel's defect: 0 none, 1 short reads, 2 failed reads, 3 untested, 4 skipped events."
         case .unsafeMounts: "Images mounted in a way that can return zeros on this kernel. Drain and reboot the node."
         case .releasedBytes: "Bytes that chunkgate has freed because containerd removed images."
-        case .skeletonsUnsupported: "1 if this node cannot give containers the inode numbers that overlayfs would."
-        case .skeletonErrors: "Failures to build the skeleton of a layer. Containers then see one device per layer."
-        case .skeletonOmissions: "Files and directories that a skeleton could not hold. They have 64-bit inode numbers."
         case .toleratedErrors: "Failed steps after which chunkgate continued. Its log names them."
         }
     }

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// `POST /v1/snapshotter-counters`: chunksnap's totals since it started. It has no network, so chunkd exports them.
 package struct SnapshotterCountersRequest: Codable, Equatable, Sendable {
     /// Failed calls of the snapshots service, by reason.
@@ -16,6 +18,15 @@ package struct SnapshotterCountersRequest: Codable, Equatable, Sendable {
     package var running: [String]?
     /// The manifest digests of up to 256 native images that are mounted for containerd.
     package var nativeImages: [String]?
+    /// Up to 8 images that containerd has begun to unpack since the last report, although chunkd had pulled them.
+    package var unpackedImages: [UnpackedImage]?
+}
+
+/// An image with a layer that chunkgate could not mount for containers.
+package struct UnpackedImage: Codable, Equatable, Sendable {
+    package var reference: String
+    package var manifestDigest: Digest
+    package var reason: String
 }
 
 /// Damage to chunksnap's ledger.

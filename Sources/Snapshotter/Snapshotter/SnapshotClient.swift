@@ -1,9 +1,7 @@
-/// Who uses an active snapshot or a view, as far as its mount depends on that. containerd does not say, so the key decides.
+/// Who uses an active snapshot or a view. containerd does not say, so the key decides.
 enum SnapshotClient {
     /// It unpacks a layer into the upper directory, and runs no program there.
     case unpacker
-    /// It adds `redirect_dir=off` to every overlay, which the kernel rejects beside `metacopy=on`. Its mounts suit any
-    /// other client too.
     case buildKit
     case other
 

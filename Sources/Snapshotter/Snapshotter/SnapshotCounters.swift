@@ -17,6 +17,15 @@ final class SnapshotCounters: Sendable {
         var toleratedErrors: UInt64 = 0
         var running: [String] = []
         var nativeImages: [String] = []
+        /// Each is sent once.
+        var unpackedImages: [UnpackedImage] = []
+    }
+
+    /// An image that chunkd had pulled, and that containerd unpacks because a layer could not be mounted.
+    struct UnpackedImage: Encodable, Equatable {
+        let reference: String
+        let manifestDigest: String
+        let reason: String
     }
 
     /// Unchanged totals are sent again after this many seconds, because a restarted chunkd has lost them.
@@ -31,6 +40,14 @@ final class SnapshotCounters: Sendable {
     func noteContainers() { haveContainersChanged.store(true, ordering: .relaxed) }
 
     func count(_ change: (inout Totals) -> Void) { totals.withLock { change(&$0) } }
+
+    /// Eight such notes fit into a report.
+    func noteUnpacked(_ target: LayerTarget, because reason: String) {
+        let image = UnpackedImage(
+            reference: String(target.reference.prefix(512)), manifestDigest: "\(target.manifest)",
+            reason: String(reason.prefix(256)))
+        count { $0.unpackedImages = $0.unpackedImages.suffix(7) + [image] }
+    }
 
     var hasMislabelledImages: Bool { totals.withLock { !$0.mislabelledImages.isEmpty } }
 
@@ -56,7 +73,10 @@ final class SnapshotCounters: Sendable {
             {
                 count { ($0.running, $0.nativeImages) = (use.running, use.nativeImages) }
             }
-            var current: Totals = totals.withLock { $0 }
+            var current: Totals = totals.withLock { totals in
+                defer { totals.unpackedImages = [] }
+                return totals
+            }
             current.ledgerDamage = service.ledger.damage
             current.toleratedErrors = ToleratedErrors.count
             guard current != sent || age >= Self.repeatSeconds else { continue }

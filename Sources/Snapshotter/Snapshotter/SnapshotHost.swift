@@ -36,21 +36,15 @@ package protocol SnapshotHost: PullHost {
 
     // MARK: Overlays
 
-    /// The path of the skeleton of a layer or a native image, or of its copy that `map` makes for snapshot `id`.
-    /// - Parameter isEscaped: whether only overlayfs finds the skeleton there. Other programs find an empty directory.
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String
-    /// Builds the skeletons of mounted layers. Without `mayWait` it takes at most a second or two.
-    func awaitSkeletons(
-        of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup)
+    /// An empty directory.
+    var emptyDirectory: String { get }
+    /// Migrates the directories of a stack whose layers are mounted. Without `mayWait` it takes a few seconds at most.
+    /// - Returns: whether its overlay still needs `metacopy`.
+    func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool
     /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
     ) async throws(SnapshotError) -> [String]
-    /// Has the node mount a snapshot's overlay by itself, on demand; nil if it cannot.
-    func show(
-        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
-    ) async throws(SnapshotError) -> ShownSnapshot?
 
     // MARK: Native images
 
@@ -83,21 +77,4 @@ package enum ChainMatch: Equatable, Sendable {
     case part
     /// It does not follow from the image's content.
     case wrong
-}
-
-/// How containerd 2.3 can read the /etc/passwd and /etc/group of a stack.
-package enum UserLookup: Sendable {
-    case eitherWay
-    /// A directory has one of them without its data.
-    case mounted
-    /// In a mounted overlay, containerd rejects most absolute links.
-    case unmounted
-}
-
-/// The ways in which BuildKit can mount a snapshot: docs/internals/formats/snapshots.md, "Builds".
-package struct ShownSnapshot: Sendable {
-    /// Where the node mounts it.
-    let path: String
-    /// An empty directory, if the lower directories also work in an overlay without skeletons and `metacopy`.
-    var plainBase: String?
 }

@@ -10,10 +10,11 @@ package struct SnapshotMount: Equatable, Sendable {
     /// - Parameters:
     ///   - directory: the snapshot's own. It is not used for a view that shows only the ancestors.
     ///   - lowers: directories of its ancestors, nearest first. A native image counts as one directory.
-    ///   - skeletons: whether `lowers` has them; nil if all of `lowers` are on the file system of `directory`.
+    ///   - options: for an overlay.
+    ///   - hasUpper: whether `directory` is the upper directory of an overlay. True for every active snapshot.
     ///   - namespace: the container's, if the files below need other owners than on disk.
     static func of(
-        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], skeletons: GateProtocol.SkeletonState?,
+        _ kind: SnapshotRecord.Kind, directory: String, lowers: [String], options: [String], hasUpper: Bool,
         in namespace: UserNamespace?
     ) -> SnapshotMount {
         let isWritable = kind == .active
@@ -21,16 +22,15 @@ package struct SnapshotMount: Equatable, Sendable {
             return SnapshotMount(
                 type: "bind", source: directory + "/fs", options: [isWritable ? "rw" : "ro", "rbind"])
         }
-        if !isWritable, lowers.count == 1, namespace == nil {
+        if !hasUpper, lowers.count == 1 {
             return SnapshotMount(type: "bind", source: nearest, options: ["ro", "rbind"])
         }
         // Without an index, overlayfs allows one lower directory in many mounts, which is needed here.
-        var options: [String] = ["index=off"] + (skeletons?.overlayOptions ?? [])
+        var options: [String] = ["index=off"] + options
         // containerd removes these two options and mounts the lower directories with other owners. It does not do that
         // for read-only bind mounts, so a view is an overlay as well.
         if let namespace { options += ["uidmap=\(namespace.users)", "gidmap=\(namespace.groups)"] }
-        // Only the file system of an upper directory keeps its inode numbers, so a view with skeletons needs one too.
-        if isWritable || namespace != nil || skeletons == .ready {
+        if hasUpper {
             if !isWritable { options.append("ro") }
             options += ["workdir=\(directory)/work", "upperdir=\(directory)/fs"]
         }
@@ -38,35 +38,13 @@ package struct SnapshotMount: Equatable, Sendable {
         return SnapshotMount(type: "overlay", source: "overlay", options: options)
     }
 
-    /// Whether the options of an overlay fit into one page once containerd has removed the common parent of its lower
-    /// directories. For a read-only mount it makes the upper directory one of them.
-    static func fits(_ lowers: [String], below directory: String) -> Bool {
-        let pageSize: Int = 4096
-        let otherOptions: Int = 80
-        var parent: [Substring] = directory.split(separator: "/")
-        for lower in lowers {
-            parent = zip(parent, lower.split(separator: "/")).prefix { $0 == $1 }.map(\.0)
-        }
-        let removed: Int = parent.reduce(1) { $0 + $1.utf8.count + 1 }
-        let shortened: Int = lowers.reduce(0) { $0 + $1.utf8.count - removed + 1 }
-        return shortened + 2 * directory.utf8.count + otherOptions < pageSize
-    }
-}
-
-extension SnapshotMount {
-    /// containerd makes no system call for it. As the last mount, it makes 2.3 mount an overlay to look up a user.
-    static let noOperation = SnapshotMount(type: "none", source: "none", options: ["remount"])
-
-    /// A bind mount of an overlay that chunkgate mounts. With the type `bind`, BuildKit would work on the path itself,
-    /// and each of its system calls would ask chunkgate.
-    init(showing path: String, isWritable: Bool) {
-        self.init(type: "none", source: path, options: [isWritable ? "rw" : "ro", "rbind"])
-    }
-
-    /// A read-only overlay in which BuildKit finds a step's changes, as the one directory that its parent lacks. It does
-    /// that only if it knows all options, so `xino=off` follows the path of an empty directory.
-    init(plain lowers: [String], above empty: String) {
-        let directories: String = (lowers + [empty]).joined(separator: ":")
-        self.init(type: "overlay", source: "overlay", options: ["index=off", "lowerdir=\(directories),xino=off"])
+    /// A view in which BuildKit finds a step's changes, as the one directory that the view of its parent lacks. It
+    /// does that only if it knows all options, and otherwise reads both whole trees. So the options follow the path of
+    /// an empty directory.
+    static func forBuildKit(lowers: [String], above empty: String, options: [String]) -> SnapshotMount {
+        let directories: String = "lowerdir=" + (lowers + [empty]).joined(separator: ":")
+        return SnapshotMount(
+            type: "overlay", source: "overlay",
+            options: ["index=off", ([directories] + options).joined(separator: ",")])
     }
 }

@@ -114,20 +114,12 @@ struct SnapshotNode: SnapshotHost {
 
     // MARK: - Overlays
 
-    func directory(ofSkeleton name: String, mappedFor id: UInt64?, isEscaped: Bool) -> String {
-        let parent: String = id.map { directory(of: $0) + "/l/s" } ?? "\(stateDirectory)/gate/lower"
-        return "\(parent)/\(name)" + (isEscaped ? "\\s" : "s")
-    }
+    var emptyDirectory: String { "\(stateDirectory)/gate/views/empty" }
 
-    func awaitSkeletons(
-        of stack: GateProtocol.Stack, mayWait: Bool
-    ) async throws(SnapshotError) -> (state: GateProtocol.SkeletonState, users: UserLookup) {
-        guard
-            case .reply(_, let value, let report) = try await ask(
-                .awaitSkeletons(stack, mayWait: mayWait), within: Self.slowCall),
-            let state = GateProtocol.SkeletonState(rawValue: value)
-        else { throw Self.unexpected }
-        return (state, report.isEmpty ? .eitherWay : report == "/" ? .unmounted : .mounted)
+    func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool {
+        let answer = try await ask(.migrateSnapshots(stack, mayWait: mayWait), within: Self.slowCall)
+        guard case .reply(_, let value, _) = answer else { throw Self.unexpected }
+        return value == 1
     }
 
     func map(
@@ -137,16 +129,6 @@ struct SnapshotNode: SnapshotHost {
             .mapLayers(id: id, lowers: stack.lowers, namespace: namespace, image: stack.image), within: Self.slowCall)
         let names: [String] = stack.lowers.map { "\($0)/fs" } + (stack.image.map { ["\($0.hex)/mnt"] } ?? [])
         return names.map { "\(directory(of: id))/l/\($0)" }
-    }
-
-    func show(
-        _ id: UInt64, above stack: GateProtocol.Stack, isWritable: Bool
-    ) async throws(SnapshotError) -> ShownSnapshot? {
-        let answer: GateProtocol.Event = try await ask(.showSnapshot(id: id, stack, isWritable: isWritable))
-        guard case .reply(_, let isShown, let message) = answer else { throw Self.unexpected }
-        let views: String = "\(stateDirectory)/gate/views"
-        guard isShown == 1 else { return nil }
-        return ShownSnapshot(path: "\(views)/images/\(id)/fs", plainBase: message == "plain" ? "\(views)/empty" : nil)
     }
 
     // MARK: - Native images

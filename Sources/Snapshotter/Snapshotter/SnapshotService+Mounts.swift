@@ -1,5 +1,6 @@
 internal import ChunkCore
-internal import Logging
+internal import Concurrency
+internal import LinuxSystem
 
 /// What a snapshot consists of: docs/internals/formats/snapshots.md, "Mounts".
 extension SnapshotService {
@@ -27,24 +28,15 @@ extension SnapshotService {
             if stack.records.isEmpty { model = .image(native.manifest) }
         }
         let below = GateProtocol.Stack(lowers: stack.records.map(\.id), image: native?.manifest)
-        let client = SnapshotClient(of: record)
-        // A view of one directory is a bind mount, whose inode numbers are those of a single file system. BuildKit
-        // compares a view's lower directories with those of its child.
-        let isOverlay: Bool = record.kind == .active || namespace != nil || lowers.count > 1 || client == .buildKit
-        let isAboveMounts: Bool = isOverlay && (native != nil || !stack.layers.isEmpty)
-        var skeletons: GateProtocol.SkeletonState? = isAboveMounts ? .unsupported : nil
-        var users: UserLookup = .eitherWay
-        if isAboveMounts, client != .unpacker {
-            let ids = Array(([record.id] + below.lowers).suffix(SnapshotLedger.maxDepth))
-            // containerd holds a lock during `Prepare` and `View`. BuildKit waits when it uses the mount.
-            let found = try await host.awaitSkeletons(
-                of: GateProtocol.Stack(lowers: ids, image: below.image), mayWait: !isNew && client != .buildKit)
-            skeletons = found.state
-            users = found.users
-        }
-        let isSupported: Bool = skeletons == .ready || skeletons == .missing
+        let isAboveMounts: Bool = native != nil || !stack.layers.isEmpty
+        let hasUnpacked: Bool = stack.layers.count < stack.records.count
+        let isForBuildKit: Bool =
+            isAboveMounts && namespace == nil && record.kind == .view && SnapshotClient(of: record) == .buildKit
+        // Unpacked layers keep their inode numbers only on the file system of an upper directory.
+        let hasUpper: Bool =
+            record.kind == .active || namespace != nil || (isAboveMounts && hasUnpacked && !isForBuildKit)
         // The directory is made after the image is mounted, since it may have to look like the image's root.
-        if record.kind == .active || lowers.isEmpty || namespace != nil || isSupported {
+        if hasUpper || lowers.isEmpty {
             let made = try await host.makeDirectory(record.id, like: model, in: namespace)
             guard made.isNew || !isNew else {
                 throw SnapshotError(
@@ -52,51 +44,47 @@ extension SnapshotService {
             }
             if made.isShifted { namespace = nil }
         }
-        if isSupported, client == .buildKit, namespace == nil {
-            if let shown = try await host.show(record.id, above: below, isWritable: record.kind == .active) {
-                if let base: String = shown.plainBase, SnapshotMount.fits(lowers + [base], below: base) {
-                    return [SnapshotMount(plain: lowers, above: base)]
-                }
-                return [SnapshotMount(showing: shown.path, isWritable: record.kind == .active)]
+        // docs/internals/kernel.md, law 33.
+        var options: [String] = isAboveMounts ? ["xino=on"] : []
+        if isAboveMounts, hasUnpacked || (record.kind == .active && !isNew) {
+            let ids = Array(
+                ((record.kind == .active ? [record.id] : []) + below.lowers).suffix(SnapshotLedger.maxDepth))
+            // containerd holds a lock during `Prepare` and `View`.
+            if try await host.migrate(GateProtocol.Stack(lowers: ids, image: below.image), mayWait: !isNew) {
+                options.append("metacopy=on")
             }
-            skeletons = .unsupported
         }
-        if let namespace, !stack.layers.isEmpty || isSupported {
-            lowers = try await host.map(below, for: record.id, in: namespace)
-        } else if namespace != nil, native != nil {
-            // The container would start without the files of the lower layers.
-            guard !idMapsSkipSubmounts || lowers.count == 1 else {
-                throw SnapshotError(
-                    .precondition,
-                    "containerd before 2.3 cannot map users on layers that it unpacked above a native image")
-            }
-            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes the
+        if isForBuildKit { return [.forBuildKit(lowers: lowers, above: host.emptyDirectory, options: options)] }
+        if let namespace, isAboveMounts {
+            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes a
             // mount point itself for the parent of "mount point/.".
-            if lowers.count == 1 { lowers[0] += "/." }
-        }
-        let directory: String = host.directory(of: record.id)
-        if skeletons == .ready {
-            let names: [String?] = stack.records.map { $0.isLayer ? "\($0.id)" : nil } + [native?.manifest.hex]
-            let mapped: UInt64? = namespace == nil ? nil : record.id
-            // containerd 2.3 reads /etc/passwd from these directories, and a skeleton's has no data. Some earlier versions
-            // open each directory to map it, and must find the skeleton.
-            let isEscaped: Bool = namespace == nil || users == .unmounted
-            if !isEscaped { users = .mounted }
-            let all: [String] = zip(names, lowers).flatMap { name, lower in
-                name.map { [host.directory(ofSkeleton: $0, mappedFor: mapped, isEscaped: isEscaped), lower] } ?? [lower]
-            }
-            if SnapshotMount.fits(all, below: directory) {
-                lowers = all
-            } else {
-                skeletons = .missing
-                logger.warning(
-                    "too many layers for their skeletons: the container sees one device per layer",
-                    metadata: ["key": "\(record.name)", "layers": "\(lowers.count)"])
-            }
+            lowers =
+                stack.records.isEmpty ? [lowers[0] + "/."] : try await host.map(below, for: record.id, in: namespace)
         }
         return [
-            SnapshotMount.of(record.kind, directory: directory, lowers: lowers, skeletons: skeletons, in: namespace)
-        ] + (users == .mounted && !isNew && record.kind == .active ? [.noOperation] : [])
+            SnapshotMount.of(
+                record.kind, directory: host.directory(of: record.id), lowers: lowers, options: options,
+                hasUpper: hasUpper, in: namespace)
+        ]
+    }
+
+    /// Keeps the layers of views mounted, since their clients may mount them at any time and without notice. chunkgate
+    /// keeps a layer for a minute after a request. Runs until it is cancelled.
+    func keepViewsUsable() async throws {
+        while true {
+            try await Task.sleep(for: .seconds(30))
+            await tolerating("cannot keep the layers of views mounted") { try await mountLayersOfViews() }
+        }
+    }
+
+    func mountLayersOfViews() async throws {
+        let views: [SnapshotRecord] = try await ledger.uncommitted(limit: 4096).filter { $0.kind == .view }
+        for parent in Set(views.compactMap(\.parent)) {
+            do {
+                let layers: [SnapshotRecord] = try await ledger.chain(parent).filter(\.isLayer)
+                if !layers.isEmpty { _ = try await host.mountLayers(layers.map(\.id)) }
+            } catch let error as SnapshotError where error.code == .notFound {}
+        }
     }
 
     private static func stranded(_ image: SnapshotRecord.Image) -> SnapshotError {

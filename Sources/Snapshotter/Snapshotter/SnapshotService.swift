@@ -13,8 +13,6 @@ package struct SnapshotService: Sendable {
     let ledger: SnapshotLedger
     let host: any SnapshotHost
     let logger: Logger
-    /// Whether containerd leaves out submounts when it maps the owners of lower directories.
-    let idMapsSkipSubmounts: Bool
     let pending: PendingLayers
     let reuse: LayerReuse?
     let counters: SnapshotCounters = SnapshotCounters()
@@ -34,14 +32,13 @@ package struct SnapshotService: Sendable {
     private static let repairLimit: Duration = .seconds(10)
 
     init(
-        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger, idMapsSkipSubmounts: Bool = false,
+        ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger,
         reuse: LayerReuse? = nil, now: @escaping @Sendable () -> Int64
     ) {
         self.reuse = reuse
         self.ledger = ledger
         self.host = host
         self.logger = logger
-        self.idMapsSkipSubmounts = idMapsSkipSubmounts
         self.now = now
         pending = PendingLayers(ledger: ledger, host: host, logger: logger, now: now)
     }

@@ -45,9 +45,6 @@ package struct SnapshotterCommand: ParsableCommand {
     @Option(help: "UID:GID to switch to when started as root: chunksnap's user, chunkd's group.")
     var user: String?
 
-    @Flag(help: "For containerd 2.0 to 2.2 with remap-ids: refuse user namespaces on partly unpacked images.")
-    var idMapsSkipSubmounts: Bool = false
-
     @Option(help: "text or json (default: text on a terminal).")
     var logFormat: LogFormat?
 
@@ -123,7 +120,7 @@ package struct SnapshotterCommand: ParsableCommand {
         case .snapshotter:
             program = SnapshotterProgram(
                 stateDirectory: stateDirectory, runDirectory: runDirectory, controlSocket: socket,
-                idMapsSkipSubmounts: idMapsSkipSubmounts, logger: logger)
+                logger: logger)
         case .csi:
             Task.detached { await ErrorReporter.csi.run(controlSocket: socket) }
             let mounts: VolumeMounts = VolumeMounts(stateDirectory: stateDirectory, kubeletDirectory: kubeletDir)

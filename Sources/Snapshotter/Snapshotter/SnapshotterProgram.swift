@@ -15,15 +15,12 @@ final class SnapshotterProgram: ServingProgram {
     }
 
     private let stateDirectory: String
-    private let idMapsSkipSubmounts: Bool
     private let gate: GateLink
     private let node: SnapshotNode
     private let logger: Logger
     private let state = Monitor(State())
 
-    init(stateDirectory: String, runDirectory: String, controlSocket: String, idMapsSkipSubmounts: Bool, logger: Logger)
-    {
-        self.idMapsSkipSubmounts = idMapsSkipSubmounts
+    init(stateDirectory: String, runDirectory: String, controlSocket: String, logger: Logger) {
         self.stateDirectory = stateDirectory
         self.logger = logger
         gate = GateLink(path: runDirectory + "/snapshots.sock", stateDirectory: stateDirectory, logger: logger)
@@ -74,10 +71,11 @@ final class SnapshotterProgram: ServingProgram {
         }
         let reuse = LayerReuse(node: node, directory: stateDirectory + "/snapshotter", logger: logger)
         let service: SnapshotService = SnapshotService(
-            ledger: ledger, host: node, logger: logger, idMapsSkipSubmounts: idMapsSkipSubmounts, reuse: reuse, now: now
+            ledger: ledger, host: node, logger: logger, reuse: reuse, now: now
         )
         try await LedgerAudit(service).run()
         Task { try await LedgerAudit(service).keepSealing() }
+        Task { try await service.keepViewsUsable() }
         await service.pending.restore()
         Task { try await service.counters.report(service, send: node.agent.report) }
         return service

@@ -13,11 +13,3 @@ extension File {
         try retrying("syncfs") { clinux_sync_file_system(descriptor) }
     }
 }
-
-extension Thread {
-    /// Gives the calling thread a umask of 0. Other threads keep theirs.
-    package static func clearUmask() throws(SystemError) {
-        try retrying("unshare", "umask") { clinux_unshare_directories() }
-        umask(0)
-    }
-}

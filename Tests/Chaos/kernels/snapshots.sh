@@ -1,5 +1,5 @@
 # shellcheck shell=sh disable=SC2154  # $engine is the caller's
-# A container's root file system from chunksnap, with its skeleton. curl stands in for containerd.
+# A container's root file system from chunksnap. curl stands in for containerd.
 
 byte() { printf '%b' "\\0$(printf %o "$1")"; }
 # field NUMBER FILE: a protobuf string or message of fewer than 16,384 bytes.
@@ -44,7 +44,7 @@ mount_container() {
     { text 2 container && text 3 "$parent"; } | call Prepare 0
     text 2 container | call Mounts 0
     # Each option follows the byte of a quotation mark, and its length.
-    options=$(tr -c ' -~' '\n' </t/response | grep -oE '((lower|upper|work)dir|index|xino|metacopy|redirect_dir)=[^"]*' | tr '\n' ,)
+    options=$(tr -c ' -~' '\n' </t/response | grep -oE '((lower|upper|work)dir|index|xino)=[^"]*' | tr '\n' ,)
     mount -t overlay -o "${options%,}" overlay /merged || fail "no overlay with $options"
 }
 
@@ -55,7 +55,7 @@ remove_container() {
 }
 
 try_container_files() {
-    step "a container's files have small inode numbers on one device"
+    step "a container's files have distinct and stable inode numbers on one device"
     configure_on_demand "gate: {engine: $1}" 'snapshotter: {enabled: true}'
     start
     : >/t/snapshotter.log
@@ -66,14 +66,21 @@ try_container_files() {
     mount_container
     find /merged -exec stat -c '%d %i' {} + >/t/numbers
     [ "$(cut -d' ' -f1 /t/numbers | sort -u | wc -l)" = 1 ] || flaw "$engine: a container's files are on several devices"
-    [ -z "$(sort /t/numbers | uniq -d; awk '$2 >= 2147483648' /t/numbers)" ] || flaw "$engine: inode numbers are large, or not distinct"
+    # awk's numbers are doubles.
+    [ -z "$(awk '{ printf "%.0f\n", $2 }' /t/numbers | sort | uniq -d)" ] || flaw "$engine: inode numbers are equal as doubles"
+    numbers=$(stat -c '%n %i' /merged/1 /merged/3 /merged/small)
 
-    # overlayfs copies only the metadata of these, which are not downloaded yet.
+    # These are not downloaded yet.
     chmod 600 /merged/1
     mv /merged/2 /merged/moved && ln /merged/moved /merged/2
-    mv /merged/small /merged/away && mv /merged/away /merged/small
     echo >>/merged/5 && truncate -s "$(wc -c </original/5)" /merged/5
+    [ "$(stat -c '%n %i' /merged/1 /merged/3 /merged/small)" = "$numbers" ] || flaw "$engine: a copy-up changed an inode number"
     forget_pages
+    umount /merged && mount -t overlay -o "${options%,}" overlay /merged
+    # Only EROFS has the UUID by which overlayfs finds the origin of a copy.
+    first=$(if grep -q '/mnt erofs ' /proc/mounts; then echo 1; else echo 2; fi)
+    [ "$(stat -c '%n %i' /merged/1 /merged/3 /merged/small | tail -n "+$first")" = "$(echo "$numbers" | tail -n "+$first")" ] ||
+        flaw "$engine: a new mount changed an inode number"
     # shellcheck disable=SC2046  # a list of names
     bounded reader compare /merged $(cat /t/files) || flaw "$engine: a container's files differ from the image's"
     result "$engine: $(wc -l </t/numbers) files of a container compared, on $(cut -d' ' -f1 /t/numbers | sort -u | wc -l) device"

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import Integrity
 import LinuxSystem
 import ReadInterception
@@ -228,7 +229,8 @@ import Testing
         // A directory can be opened, but no loop device takes it.
         if isDeviceRefused { try Directory.create(image.bootstrapPath, mode: 0o700) }
         let mounter = ErofsMounter(
-            readAheadKiB: 512, kernel: KernelVerdict(reads: .sound, release: "7.3"), log: try GateLog(.text))
+            readAheadKiB: 512, kernel: KernelVerdict(reads: .sound, release: "7.3"), log: try GateLog(.text),
+            spreadForm: .metabox)
         let failure = #expect(throws: ErofsMounter.LoopFailure.self) { try mounter.mount(image, loopsOn: []) }
         #expect(failure?.hasNoDevice == isDeviceRefused)
     }

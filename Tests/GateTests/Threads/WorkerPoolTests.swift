@@ -123,26 +123,6 @@ import Testing
         #expect(barrier.arrivals(3) == [0, 2, 1])
     }
 
-    @Test func aStalledRequesterLeavesTheLastThreadToAnother() {
-        let (pool, barrier) = (FairPool<String>("test", threads: 4), Barrier())
-        for number in 0..<10 { pool.add(for: "stalled") { barrier.arrive(number) } }
-        pool.add(for: "small") { barrier.arrive(100) }
-        #expect(barrier.arrivals(4)?.sorted() == [0, 1, 2, 100])
-        barrier.open()
-        #expect(barrier.arrivals(11)?.count == 11)
-    }
-
-    @Test func aRequesterWithoutAThreadGetsTheNext() {
-        let (pool, stalled, brief) = (FairPool<String>("test", threads: 3), Barrier(), Barrier())
-        for number in 0..<10 { pool.add(for: "stalled") { stalled.arrive(number) } }
-        pool.add(for: "brief") { brief.arrive(0) }
-        pool.add(for: "small") { stalled.arrive(100) }
-        #expect(stalled.arrivals(2)?.sorted() == [0, 1])
-        brief.open()
-        #expect(stalled.arrivals(3)?.last == 100)
-        stalled.open()
-    }
-
     @Test(arguments: [0, 4])
     func aGroupFinishesWithOrWithoutHelp(threads: Int) {
         let group = JobGroup(in: WorkerPool("test", threads: 0...threads, capacity: 8))

@@ -277,7 +277,6 @@ final class FakeGate: Sendable {
             {
                 // A request without a number wants no reply.
                 if case .extendDeadline = request, number == 0 { continue }
-                if case .expectSkeletons = request { continue }
                 if case .blobFile(let blob) = request,
                     let file = self.state.update({ $0.givesFiles ? $0.blobs[Int(blob)].openFile() : nil })
                 {
@@ -359,7 +358,7 @@ final class FakeGate: Sendable {
             case .keepImages:
                 if state.withheld != nil { state.withheld = files.last }
                 return [Self.refusal(0, "")]
-            case .extendDeadline, .findReads, .expectSkeletons: return [Self.refusal(0, "")]
+            case .extendDeadline, .findReads: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]
@@ -368,8 +367,8 @@ final class FakeGate: Sendable {
                 return [Self.refusal(ENOENT, "no ordinary images here")]
             case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
-                .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons,
-                .showSnapshot, .removeRecord, .findLease:
+                .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .migrateSnapshots,
+                .removeRecord, .findLease:
                 return [Self.refusal(EPERM, "only chunksnap may request snapshots of containers")]
             }
         }

@@ -11,7 +11,7 @@ from .scene import Scene
 
 
 def pytest_collection_modifyitems(items):
-    harness.arrange(items, __package__, ["same_files", "skeletons", "start_costs", "space", "independence"])
+    harness.arrange(items, __package__, ["same_files", "overlays", "migration", "start_costs", "space", "independence"])
 
 
 @pytest.fixture(scope="package")

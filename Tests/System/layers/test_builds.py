@@ -1,18 +1,13 @@
 """BuildKit makes the same layers as on overlayfs, and finds each step's changes without reading the base."""
 
-import contextlib
-import hashlib
-import shutil
 import tarfile
 
 import pytest
 import rig
 from rig import docker
 from rig.container_host import Host
-from rig.cri import Containerd
+from rig.cri import TIMEOUT, Containerd
 from rig.memory_registry import Layer
-
-from .scene import MEBIBYTE
 
 pytestmark = pytest.mark.long
 
@@ -30,7 +25,6 @@ RUN id >/tmp/id
 """
 LISTING = """cd /; for top in srv opt copy linked from-mount tmp; do find $top; done | sort >/dev/shm/all
 xargs stat -c '%n %F %a %u:%g' </dev/shm/all; while read -r name; do [ ! -f $name ] || sha256sum $name; done </dev/shm/all"""
-SLOW = "BuildKit has to compare whole trees"
 
 
 def link(name, target):
@@ -55,39 +49,23 @@ def test_build(scene, has_link):
         their_files, their_layers = built(daemon)
     with Host(scene.disk / f"builder-{has_link}", scene.registry) as host, docker.on_chunkd(host) as daemon:
         our_files, our_layers = built(daemon)
-        assert (SLOW in host.log("chunkgate")) == has_link, host.log("chunkgate")
     assert our_files == their_files
-    if not has_link:
-        assert our_layers == their_layers
+    assert our_layers == their_layers
 
 
-@contextlib.contextmanager
-def small_disk(directory, image):
-    rig.run("sh", "-ec", 'truncate -s 700M "$0"; mkfs.ext4 -q -m0 "$0"; mount -o loop "$0" "$1"', image, directory)
-    try:
-        yield
-    finally:
-        if directory.is_mount():
-            rig.run("umount", "--lazy", directory)
-        image.unlink()
-
-
-def test_nearly_full_disk(scene):
-    """The steps copy no data. The copies that would only make the build faster do not fit."""
-    content = scene.random.randbytes(32 * MEBIBYTE)
-    base = scene.image(docker.shell_layer(), Layer.of_files({"srv/large": content}), is_indexed=True)
-    host = Host(scene.disk / "builder-full", scene.registry)
-    with small_disk(host.state, scene.disk / "small.img"), host, docker.on_chunkd(host) as daemon:
+def test_base_is_not_read(scene):
+    """A comparison of whole trees would inspect the files of the base."""
+    count = 10
+    base = scene.image(docker.shell_layer(), Layer.of_files({f"unread/{number}": b"" for number in range(count)}), is_indexed=True)
+    with Host(scene.disk / "builder-unread", scene.registry) as host, docker.on_chunkd(host) as daemon:
         daemon("pull", "--quiet", base.reference)
-        daemon.run(base.reference, "cat /srv/large /busybox >/dev/null")
-        rig.run("sync", "--file-system", host.state)
-        rig.run("fallocate", "-l", shutil.disk_usage(host.state).free - 60 * MEBIBYTE, host.state / "filler")
-        steps = ["chown app /srv/large", "mv /srv/large /opt", "sha256sum /opt/large >/opt/sum"]
-        dockerfile = "\nRUN ".join([f"FROM {base.reference}", *steps])
-        # Docker's export unpacks the file twice, with any snapshotter, so it waits until there is room.
-        daemon.build("built", dockerfile, "--output", "type=cacheonly")
-        assert shutil.disk_usage(host.state).free > 32 * MEBIBYTE
-        (host.state / "filler").unlink()
-        daemon.build("built", dockerfile)
-        assert daemon.run("built", "cat /opt/sum").split()[0] == hashlib.sha256(content).hexdigest()
-        assert SLOW in host.log("chunkgate")
+        calls, log = scene.disk / "build-calls", scene.disk / "build-strace.log"
+        pids = [word for pid in (daemon.process.child.pid, host.containerd.process.child.pid) for word in ("--attach", str(pid))]
+        tracer = rig.Process(["strace", "--follow-forks", "--trace", "%%stat", "--string-limit", "512", "--output", calls, *pids], log)
+        try:
+            rig.until(TIMEOUT, "strace is attached", lambda: log.read_text().count("attached") >= 2)
+            daemon.build("built", f"FROM {base.reference}\nRUN echo 1 >/first-step\nRUN echo 2 >/second-step\n")
+        finally:
+            tracer.stop()
+        found = calls.read_text()
+        assert "/second-step" in found and "/unread/" not in found

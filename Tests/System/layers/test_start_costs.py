@@ -78,17 +78,17 @@ def test_bytes_before_the_first_output(scene, host):
         assert scene.sent(layer) - before - (hydrated_bytes(host) - hydrated) <= 2 * MEBIBYTE
 
 
-def test_system_calls_for_a_file_of_a_skeleton(scene, host):
-    """Five create it, in a draft or afterwards."""
-    count = 1024
-    image = scene.image(Layer.of_files({f"counted/{number}": b"x" for number in range(count)}))
+def test_no_system_call_for_a_file(scene, host):
+    """The files of a layer are on no other file system before its first container starts."""
+    image = scene.image(Layer.of_files({f"counted/{number}": b"x" for number in range(1024)}))
     calls, log, worker = scene.disk / "calls", scene.disk / "strace.log", host.pids("chunkgate")[1]
-    tracer = rig.Process(["strace", "--follow-forks", "--decode-fds", "--output", calls, "--attach", str(worker)], log)
+    tracer = rig.Process(["strace", "--follow-forks", "--trace", "%file", "--output", calls, "--attach", str(worker)], log)
     try:
         rig.until(cri.TIMEOUT, "strace is attached", lambda: "attached" in log.read_text())
         host.containerd.pull(image)
-        host.containerd.usage(image)
+        with host.containerd.snapshot(image.chains[-1]):
+            pass
     finally:
         tracer.stop()
-    found = [line for line in calls.read_text().splitlines() if re.search(r"\(\d+<[^>]*/gate/lower/[^>]*/counted", line)]
-    assert 5 * count <= len(found) <= 5 * count + 32, "\n".join(found[-20:])
+    found = calls.read_text().splitlines()
+    assert any("spread.erofs" in line for line in found) and len(found) < 1024, "\n".join(found[-20:])

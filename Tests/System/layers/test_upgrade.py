@@ -9,9 +9,13 @@ from pathlib import Path
 
 import pytest
 import rig
+from rig import cri
 from rig.cri import TIMEOUT
 
-from .scene import MEBIBYTE, served
+from .listing import listing
+from .scene import MEBIBYTE, served, user_namespaces
+from .test_migration import check, content, mount_of
+from .test_overlays import change, pull, require_same
 
 PROGRAMS = Path(rig.WORK, "programs")
 
@@ -94,6 +98,31 @@ def test_upgrade(scene, host):
         for image in work.images:
             scene.check_start(host, image)
     assert scene.sent(*work.early) == sent, "layers were downloaded again"
+    check_nothing_is_left(host)
+
+
+def test_changed_files(scene, host, baseline):
+    """A running and a stopped container have renamed files and changed their owners. A third image has no container."""
+    images = [pull(scene, host) for _ in range(3)]
+    running = [host.containerd.run(images[0], has_user_namespace=is_mapped) for is_mapped in user_namespaces()]
+    change(running[0].root)
+    expected = [content(container.root) for container in running]
+    with host.containerd.snapshot(images[1].chains[-1], "stopped") as found:
+        with host.containerd.mounted(found, True) as root:
+            change(root)
+            stopped = content(root)
+        old = {Path(path.replace("\\", "")) for path in cri.lower_directories(found) if path.endswith("\\s")}
+        switch(host, rig.PROGRAMS)
+        check(host, mount_of(host, "stopped"), stopped, has_metacopy=False)
+    with host.containerd.container(images[0]) as new, baseline.container(images[0]) as theirs:
+        require_same(listing(new.root), listing(theirs.root))
+    rig.until(120, "the unused skeletons are removed", lambda: not any(path.exists() for path in old))
+    Path("/proc/sys/vm/drop_caches").write_text("2")
+    assert [content(container.root) for container in running] == expected
+    for container in running:
+        host.containerd.end(container)
+    host.containerd.remove_pods()
+    rig.until(60, "all skeletons are removed", lambda: not list(host.state.glob("gate/lower/*s")))
     check_nothing_is_left(host)
 
 

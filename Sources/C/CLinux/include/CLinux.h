@@ -186,6 +186,8 @@ int clinux_set_thread_name(const char *name);
 int clinux_set_file_attribute(int fd, const char *name, const void *value, size_t size);
 int clinux_remove_file_attribute(int fd, const char *name);
 int clinux_sync_file_system(int fd);
+// Has this process killed when the thread that started it ends.
+int clinux_end_with_parent(void);
 // Gives the calling thread a working directory and a umask of its own.
 int clinux_unshare_directories(void);
 // Gives the calling thread a table of descriptors of its own, without these. Those at its end are not even copied.

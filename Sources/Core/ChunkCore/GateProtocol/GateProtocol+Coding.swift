@@ -11,8 +11,11 @@ extension GateProtocol {
         // 31 and 32 were `openLayers` and `openChain`, which mounted whole OCI images for containers.
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
-            mapLayers, awaitDeletion, endPull, resumeFile, removeRecord, awaitSkeletons, showSnapshot
-        case findReads, findLease, expectSkeletons
+            mapLayers, awaitDeletion, endPull, resumeFile, removeRecord
+        // 48, 49 and 52 are retired.
+        case findReads = 50
+        case findLease
+        case migrateSnapshots = 53
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -159,15 +162,10 @@ extension GateProtocol {
             out.snapshots(lowers)
             for mapping in [namespace.users, namespace.groups] { out.mapping(mapping) }
             if let image { out.digest(image) }
-        case .awaitSkeletons(let stack, let mayWait):
-            out = header(.awaitSkeletons, number)
+        case .migrateSnapshots(let stack, let mayWait):
+            out = header(.migrateSnapshots, number)
             out.stack(stack)
             out.integer(UInt32(mayWait ? 1 : 0))
-        case .showSnapshot(let id, let stack, let isWritable):
-            out = header(.showSnapshot, number)
-            out.integer(id)
-            out.stack(stack)
-            out.integer(UInt32(isWritable ? 1 : 0))
         case .awaitDeletion: out = header(.awaitDeletion, number)
         case .openNamed(let manifest, let mount, let names):
             out = header(.openNamed, number, manifest)
@@ -178,10 +176,6 @@ extension GateProtocol {
             out = header(.checkChain, number, manifest)
             out.integer(UInt32(chains.count))
             for chain in chains { out.digest(chain) }
-        case .expectSkeletons(let layers):
-            out = header(.expectSkeletons, number)
-            out.integer(UInt32(layers.count))
-            for layer in layers { out.digest(layer) }
         }
         return out.bytes
     }
@@ -253,9 +247,7 @@ extension GateProtocol {
                 id: try reader.u64(), lowers: try reader.snapshots(),
                 namespace: .init(users: try reader.mapping(), groups: try reader.mapping()),
                 image: reader.remaining > 0 ? try reader.sha256() : nil)
-        case .awaitSkeletons: request = .awaitSkeletons(try reader.stack(), mayWait: try reader.flag("wait"))
-        case .showSnapshot:
-            request = .showSnapshot(id: try reader.u64(), try reader.stack(), isWritable: try reader.flag("writable"))
+        case .migrateSnapshots: request = .migrateSnapshots(try reader.stack(), mayWait: try reader.flag("wait"))
         case .awaitDeletion: request = .awaitDeletion
         case .openNamed:
             request = .openNamed(
@@ -264,7 +256,6 @@ extension GateProtocol {
         case .checkChain:
             request = .checkChain(
                 manifest: try reader.sha256(), chains: try reader.digests(atMost: maxNativeLayers, "layer count"))
-        case .expectSkeletons: request = .expectSkeletons(try reader.digests(atMost: maxNativeLayers, "layer count"))
         default: throw .unknownKind(kind.rawValue, number: number)
         }
         guard reader.remaining == 0 else { throw .badValue(field: "length") }

@@ -23,7 +23,7 @@ package enum GateProtocol {
     /// Maximum number of snapshots that one request stacks: the ancestors that chunksnap allows.
     package static let maxStackedSnapshots: Int = 1024
     /// Revision of the requests that chunksnap makes. It is raised when chunksnap needs a new feature of the gate.
-    package static let snapshotterRevision: UInt32 = 6
+    package static let snapshotterRevision: UInt32 = 7
     /// The request number of `hello` from which chunkd accepts images with `Limits.maxFilesPerModel` blobs.
     package static let modelsRevision: UInt32 = 2
     /// The slot number of a fill that used no slot (`copy`).
@@ -152,25 +152,6 @@ package enum GateProtocol {
         }
     }
 
-    /// Whether an overlay can have the skeletons of its layers: docs/internals/formats/snapshots.md, "Skeletons".
-    package enum SkeletonState: UInt64, Sendable {
-        /// The kernel or the file system cannot use them.
-        case unsupported = 0
-        case ready = 1
-        /// One is not built yet, or could not be built.
-        case missing = 2
-
-        /// The options of an overlay above layers. Without skeletons, `xino` would give inode numbers that JavaScript
-        /// cannot tell apart. `metacopy` stays on, since an earlier mount may have left files that need it.
-        package var overlayOptions: [String] {
-            switch self {
-            case .ready: ["xino=on", "metacopy=on"]
-            case .missing: ["xino=off", "metacopy=on"]
-            case .unsupported: ["xino=off"]
-            }
-        }
-    }
-
     /// A reader that waits for a chunk.
     package struct BlockedReader: Equatable, Sendable {
         /// The process id in chunkgate's pid namespace. It is 0 when it is not known: the reader is in another pid
@@ -252,12 +233,7 @@ package enum GateProtocol {
         case unsafeMounts = 47
         /// Bytes that chunkgate has freed because containerd removed snapshots.
         case releasedBytes = 48
-        /// Tests that found the kernel or the file system unable to use skeletons. Each worker makes at most one.
-        case skeletonsUnsupported = 49
-        /// Skeletons that could not be built.
-        case skeletonErrors = 50
-        /// Files and directories that a skeleton could not hold.
-        case skeletonOmissions = 51
+        // 49 to 51 are retired.
         /// Failed steps after which the worker continued.
         case toleratedErrors = 52
     }
@@ -349,9 +325,6 @@ package enum GateProtocol {
         case openPull(manifest: Digest)
         /// Keep the images in the descriptor's list when containerd removes them. → `reply`
         case keepImages
-        /// These layers are about to be downloaded for containers, so begin their skeletons meanwhile. → `reply`, unless
-        /// the request's number is 0
-        case expectSkeletons([Digest])
         /// Whether an image provides the layer with this chain ID. Its layers then stay for the pull. → `reply`, or ENOENT
         case findLayer(manifest: Digest, chain: Digest)
         /// Make the file system of a layer. → `reply`; ENOENT when the layer, or one below it, is missing
@@ -361,12 +334,10 @@ package enum GateProtocol {
         case mountLayers([UInt64])
         /// Show the lower directories of snapshot `id` with the owners of a user namespace, for a short time. → `reply`
         case mapLayers(id: UInt64, lowers: [UInt64], namespace: UserNamespace, image: Digest? = nil)
-        /// Build the skeletons of mounted layers, unless they exist. → `reply`, value = a `SkeletonState`. Without
-        /// `mayWait`, it does not wait for large ones
-        case awaitSkeletons(Stack, mayWait: Bool)
-        /// Have `views/images/ID/fs` show the overlay of snapshot `id` whenever that path is used. → `reply`, value = 1, or
-        /// 0 on a node without FUSE
-        case showSnapshot(id: UInt64, Stack, isWritable: Bool)
+        /// Migrate the snapshots of a stack that an earlier release has mounted with `metacopy`. Its layers must be
+        /// mounted. Without `mayWait`, it takes a few seconds at most. → `reply`, value = 1 if the overlay still needs
+        /// that option
+        case migrateSnapshots(Stack, mayWait: Bool)
         /// → `reply`, when the snapshots that were removed before are deleted
         case awaitDeletion
         /// containerd has removed a layer that it unpacked for this image. → `reply`, once the layers of interrupted

@@ -191,14 +191,11 @@ struct AgentServer: Sendable {
             if !isQueued { refuseForNow(number) }
         case .beginLayer, .beginFile, .resumeFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
-        case .expectSkeletons(let layers):
-            gate.snapshotLayers.skeletons.expect(layers)
-            if number.number != 0 { outbox.send(.done(), number: number) }
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain, .findLayer,
-            .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .awaitSkeletons, .showSnapshot,
+            .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .migrateSnapshots,
             .removeRecord, .findLease:
             // chunkd talks to other machines, so it must not control the directories that containers write into and run
             // on.

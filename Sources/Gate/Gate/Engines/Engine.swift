@@ -38,6 +38,8 @@ protocol Engine: Sendable {
 
     /// Whether mounting, unmounting and inspecting a mount may wait for answers of this process (law 24).
     var blocksMounts: Bool { get }
+    /// The form in which it mounts an image for containers; nil if it needs no EROFS image for that.
+    var spreadForm: SpreadImage.Form? { get }
     /// Mounts an image at its `mountPath`.
     func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError)
     /// Takes over the file systems that an earlier worker served itself, without EROFS.

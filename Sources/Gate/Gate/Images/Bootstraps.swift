@@ -28,6 +28,14 @@ struct Bootstraps {
         }
     }
 
+    /// A UUID of version 8 (RFC 9562 section 5.8), whose format is our own.
+    static func uuid(_ digest: Digest) -> [UInt8] {
+        var id: [UInt8] = Array(digest.rawBytes.prefix(16))
+        id[6] = id[6] & 0x0F | 0x80
+        id[8] = id[8] & 0x3F | 0x80
+        return id
+    }
+
     /// One layer with its whiteouts. overlayfs tells the layers of a container apart by their volumes.
     private func single(
         _ layers: [OCIImageRecord.Layer], for snapshot: GateProtocol.SnapshotLayer
@@ -55,10 +63,7 @@ struct Bootstraps {
         let devices: [BootstrapWriter.Device] = blobs.map { .init(size: $0.boundaries.rawSize, tag: $0.key.blob.hex) }
         do {
             if let model { try tree.add(model.files) { numbers[$0.layerID] ?? 0 } }
-            var id: [UInt8] = Array(SHA256.hash(Array(volume.utf8) + [0] + name.rawBytes).rawBytes.prefix(16))
-            // Version 8 (RFC 9562 section 5.8): a format of our own.
-            id[6] = id[6] & 0x0F | 0x80
-            id[8] = id[8] & 0x3F | 0x80
+            let id: [UInt8] = Self.uuid(SHA256.hash(Array(volume.utf8) + [0] + name.rawBytes))
             let image: [UInt8] = try BootstrapWriter.write(tree.fileTree(), devices: devices, uuid: id)
             try image.withUnsafeBytes { _ = try BootstrapValidator.validate($0, devices: devices.map(\.size)) }
             return image

@@ -5,7 +5,7 @@ import Synchronization
 /// Does the slow end of removals without `ImageAdmin.turn`, such as freeing the space of a large file. Only requests
 /// that have left such work wait for it. The caller holds the turn.
 final class Cleanups: Sendable {
-    let turn: ImageTurn
+    private let turn: ImageTurn
     private let thread = JobThread("admin-cleanup", capacity: 4096)
     private let added = Atomic<Int>(0)
 

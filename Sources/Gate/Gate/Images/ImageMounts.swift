@@ -19,6 +19,8 @@ final class ImageMounts: Sendable {
         + "holds it"
     /// The uses of images that the last search found.
     private let lastUsers = Mutex<ImageUsers?>(nil)
+    /// The images whose mounts have the inode numbers that containers need.
+    private let spread = Mutex<Set<Digest>>([])
 
     init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, counters: GateCounters, log: GateLog) {
         (self.store, self.blobs, self.engine, self.counters, self.log) = (store, blobs, engine, counters, log)
@@ -56,16 +58,36 @@ final class ImageMounts: Sendable {
         }
     }
 
-    /// - Parameter results: nil while no request can wait for the turn, at the start and the end of this process.
-    func mount(_ image: StoredImage, after results: StepResults?) throws(StoreError) {
+    /// Whether containers can use an image's mount. It needs no turn.
+    func isMountedForContainers(_ digest: Digest) -> Bool {
+        spread.withLock { $0.contains(digest) } && Mount.isMountPoint(store.directory.mountPoint(digest))
+    }
+
+    /// - Parameters:
+    ///   - forContainers: replaces a mount with other inode numbers. Its users keep their file system.
+    ///   - results: nil while no request can wait for the turn, at the start and the end of this process.
+    func mount(_ stored: StoredImage, forContainers: Bool = false, after results: StepResults?) throws(StoreError) {
+        var image: StoredImage = stored
         try store.trust.refuseInvalidLayers(among: image.layers)
-        if try isMounted(image.digest) { return }
+        let wasSpread: Bool = spread.withLock { $0.contains(stored.digest) }
+        image.isSpread = forContainers || wasSpread
+        let wasMounted: Bool = try isMounted(image.digest)
+        if wasMounted, image.isSpread == wasSpread { return }
         let file: File = try store.records.bootstrap(of: image.digest)
         // `withBootstrap` reports the error.
         if let input = try? FileDigests.Input(file) { try results?.requireHashed([input], of: image.digest) }
         let open = image.blobs.map(blobs.open)
         if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
         let known: FileDigests = results?.digests ?? FileDigests()
+        if image.isSpread {
+            let spreadFile = SpreadFile(image: image, form: engine.spreadForm, records: store.records)
+            if let results { try results.write(spreadFile, known: known) } else { try spreadFile.write(known: known) }
+        }
+        if wasMounted {
+            try giveWay(image)
+        } else if Directory.exists(image.dependentNote), !store.live.isAlive(image.digest) {
+            unlink(image.dependentNote)
+        }
         try store.records.withBootstrap(of: image, known: known) { bootstrap throws(StoreError) in
             var lacksTree: Bool = false
             func tree() throws(SystemError) -> BootstrapTree {
@@ -92,7 +114,21 @@ final class ImageMounts: Sendable {
                 throw error
             }
         }
+        if image.isSpread { spread.withLock { _ = $0.insert(stored.digest) } }
         log.log(.info, "mounted", ["image": "\(store.name(of: image.digest))", "path": image.mountPath])
+    }
+
+    /// Frees an image's mount point. A file system that lives on is then in no table of ours, so a note says that it may
+    /// need this process even when the image is complete.
+    private func giveWay(_ image: StoredImage) throws(StoreError) {
+        let mounts: [MountEntry] = try MountTable(store.directory)[image.digest]
+        let mayNeedGate: Bool = engine.blocksMounts && !mounts.allSatisfy(\.isOnLoopDevice)
+        try attempt("replace the mount of \(image.digest)") { () throws(SystemError) in
+            if mayNeedGate { _ = try File(path: image.dependentNote, flags: O_WRONLY | O_CREAT | O_NOFOLLOW) }
+            try Thread.aside { [target = image.mountPath] () throws(SystemError) in
+                try Mount.unmount(target, lazily: true)
+            }
+        }
     }
 
     /// A model that was downloaded just now can be read directly only after its sync and its proof. That of a file reads
@@ -143,6 +179,7 @@ final class ImageMounts: Sendable {
             throw inUse(digest, user)
         }
         try detach(digest)
+        spread.withLock { _ = $0.remove(digest) }
         log.log(.info, "unmounted", ["image": "\(digest)"])
         unmarkUnused(digest)
     }
@@ -160,6 +197,7 @@ final class ImageMounts: Sendable {
         try attempt("unmount \(target)") { () throws(SystemError) in
             try Thread.aside { () throws(SystemError) in try Mount.unmount(target) }
         }
+        spread.withLock { _ = $0.remove(digest) }
         unmarkUnused(digest)
     }
 
@@ -235,6 +273,8 @@ final class ImageMounts: Sendable {
             }
         }
         guard let table = tolerating("cannot read the mount table", { try MountTable(store.directory) }) else { return }
+        let found: [MountEntry] = table.entries.filter { SpreadFile.isNamed(by: $0.source) }
+        spread.withLock { $0 = Set(MountTable(directory: store.directory, entries: found).images) }
         for image in table.images where engine.hasLost(image, mounts: table[image], isFresh: isFresh) { revive(image) }
     }
 
@@ -282,6 +322,7 @@ final class ImageMounts: Sendable {
     private func isComplete(_ digest: Digest, _ table: MountTable) -> Bool {
         guard let image = tolerating("cannot load an image", { try blobs.load(digest) }) else { return false }
         return image.blobs.allSatisfy { $0.isFullyCached } && engine.isIndependent(image, mounts: table[digest])
+            && !Directory.exists(image.dependentNote)
     }
 
     private func mountAgain(_ digest: Digest) {

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 
 /// The mounts beside the gate's own through which processes see images: bind mounts, containers' overlays, and copies
@@ -36,6 +37,8 @@ struct ImageUsers {
     private let images: String
     private let links: LayerLinks
     private var countsCopies: Bool = true
+    /// By superblock: the images that are mounted from the file of an outer image, whose path does not name them.
+    private var nested: [String: (hex: String, directory: String)] = [:]
 
     /// A mount's place: the peer groups of the mount it stands on, and its path in that file system.
     private struct Seat {
@@ -55,26 +58,12 @@ struct ImageUsers {
         let table = try readProcFile("/proc/self/mountinfo")
         found.findOwn(table)
         var sights = found.look(through: table, of: nil)
-        var seen: Set<Substring> = [Self.key(table)]
-        for name in try Directory.names("/proc") {
-            guard let pid = pid_t(name), let other = Self.table(of: pid, unless: seen) else { continue }
-            seen.insert(Self.key(other))
-            sights += found.look(through: other, of: pid)
-        }
+        try MountEntry.eachOtherTable(than: table) { sights += found.look(through: $0, of: $1) }
         for sight in sights where found.users[sight.image] == nil && !found.isOfAnotherGate(sight) {
             found.users[sight.image] = User(
                 text: sight.place + Self.words(for: sight.pid), mount: sight.mount, pid: sight.pid)
         }
         return found
-    }
-
-    /// Nil also for a process that has ended or is hidden. `LiveImages` protects an image whose user is missed here.
-    private static func table(of pid: pid_t, unless seen: Set<Substring>) -> [UInt8]? {
-        let path = "/proc/\(pid)/mountinfo"
-        return tolerating("cannot read the mounts of a process", expecting: [ENOENT, ESRCH, EINVAL, EACCES, EPERM]) {
-            let start: [UInt8] = try File(path: path, flags: O_RDONLY).bytes(at: 0, count: 4096)
-            return seen.contains(key(start)) ? nil : try readProcFile(path)
-        }
     }
 
     private init(_ directory: StoreDirectory) { (images, links) = (directory.root + "/images", LayerLinks(directory)) }
@@ -91,17 +80,10 @@ struct ImageUsers {
         return user.text
     }
 
-    /// Identifies a mount table. Tables that begin with the same mount are those of one namespace, seen from one root.
-    private static func key(_ table: [UInt8]) -> Substring {
-        String(decoding: table.prefix { $0 != UInt8(ascii: " ") }, as: UTF8.self)[...]
-    }
-
     private mutating func findOwn(_ table: [UInt8]) {
         let entries = MountEntry.parse(table)
-        for entry in entries where entry.isOfImage {
-            guard let hex = Self.image(at: entry.source, file: "bootstrap.erofs")?.hex,
-                entry.mountPoint == "\(images)/\(hex)/mnt"
-            else { continue }
+        for entry in entries where entry.isOfImage && entry.mountPoint.hasPrefix(images + "/") {
+            guard let hex = image(of: entry)?.hex, entry.mountPoint == "\(images)/\(hex)/mnt" else { continue }
             own[hex] = Self.seat(of: entry, in: entries)
         }
     }
@@ -120,7 +102,7 @@ struct ImageUsers {
         for entry in entries {
             switch entry.type {
             case _ where entry.isOfImage:
-                guard let (hex, directory) = Self.image(at: entry.source, file: "bootstrap.erofs") else { continue }
+                guard let (hex, directory) = image(of: entry) else { continue }
                 let isOwn = directory == "\(images)/\(hex)"
                 if entry.mountPoint == directory + "/mnt", !isOwn {
                     others.directories.insert(directory)
@@ -172,6 +154,17 @@ struct ImageUsers {
         guard let pid else { return "" }
         let name = (try? readProcFile("/proc/\(pid)/comm")) ?? []
         return " in the mount namespace of process \(pid) (\(String(decoding: name.dropLast(), as: UTF8.self)))"
+    }
+
+    /// The image that a mount shows, and its directory.
+    private mutating func image(of entry: MountEntry) -> (hex: String, directory: String)? {
+        for file in ["bootstrap.erofs", SpreadImage.fileName] {
+            if let found = Self.image(at: entry.source, file: file) { return found }
+        }
+        if nested[entry.device] == nil, SpreadFile.isNamed(by: entry.source) {
+            nested[entry.device] = Self.image(at: entry.mountPoint, file: "mnt")
+        }
+        return nested[entry.device]
     }
 
     /// The image that a path `…/HEX/FILE` names, and its directory. containerd shortens paths of overlays, so the

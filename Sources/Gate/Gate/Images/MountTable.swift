@@ -1,4 +1,5 @@
 import ChunkCore
+import Glibc
 import LinuxSystem
 
 /// The gate's own mounts of images, at one moment.
@@ -27,5 +28,37 @@ extension MountTable {
     init(_ directory: StoreDirectory) throws(StoreError) {
         let entries: [MountEntry] = try attempt("read mounts") { () throws(SystemError) in try MountEntry.all() }
         self.init(directory: directory, entries: entries)
+    }
+}
+
+extension MountEntry {
+    /// Passes on the table of each mount namespace but this process's, with one of its processes. It misses those that
+    /// have ended or are hidden.
+    static func eachOtherTable(than own: [UInt8], _ take: ([UInt8], pid_t) -> Void) throws(SystemError) {
+        // Tables that begin with the same mount are those of one namespace, seen from one root.
+        func key(_ table: [UInt8]) -> [UInt8] { Array(table.prefix { $0 != UInt8(ascii: " ") }) }
+        var seen: Set<[UInt8]> = [key(own)]
+        for pid in try Directory.names("/proc").compactMap({ pid_t($0) }) {
+            let path = "/proc/\(pid)/mountinfo"
+            let table: [UInt8]? = tolerating(
+                "cannot read the mounts of a process", expecting: [ENOENT, ESRCH, EINVAL, EACCES, EPERM]
+            ) {
+                let start: [UInt8] = try File(path: path, flags: O_RDONLY).bytes(at: 0, count: 4096)
+                return seen.contains(key(start)) ? nil : try readProcFile(path)
+            }
+            guard let table else { continue }
+            seen.insert(key(table))
+            take(table, pid)
+        }
+    }
+
+    /// The options of the overlays, in any mount namespace, that name a path below `root`.
+    static func overlays(below root: String) throws(SystemError) -> [[Substring]] {
+        let own: [UInt8] = try readProcFile("/proc/self/mountinfo")
+        var entries: [MountEntry] = parse(own)
+        try eachOtherTable(than: own) { table, _ in entries += parse(table) }
+        return entries.filter { $0.type == "overlay" }.map { $0.superOptions.split(separator: ",") }.filter { options in
+            options.contains { $0.split { ":=".contains($0) }.contains { $0.hasPrefix(root + "/") } }
+        }
     }
 }

@@ -40,6 +40,8 @@ struct StepResults: Sendable {
     var digests = FileDigests()
     /// The last tree that was read, with the digest of its bootstrap.
     var tree: (bootstrap: Digest, outcome: Result<BootstrapTree, SystemError>)?
+    /// By image: the outcome of writing its `SpreadFile`.
+    var spread: [Digest: Result<Void, StoreError>] = [:]
     var hasAddedBlobs: Bool = false
     var isSynced: Bool = false
 
@@ -61,6 +63,17 @@ struct StepResults: Sendable {
                 for input in missing {
                     results.digests.note(Result { () throws(SystemError) in try input.hash() }, of: input)
                 }
+            })
+    }
+
+    /// Writes the `SpreadFile` of an image. Throws a step unless that is quick, or a step has done it.
+    func write(_ file: SpreadFile, known: FileDigests) throws(StoreError) {
+        let image: StoredImage = file.image
+        guard image.bootstrapSize > SlowStep.maxQuickBytes else { return try file.write(known: known) }
+        if let outcome: Result<Void, StoreError> = spread[image.digest] { return try outcome.get() }
+        throw StoreError(
+            lacking: .read(image.digest, bytes: image.bootstrapSize) { results in
+                results.spread[image.digest] = Result { () throws(StoreError) in try file.write(known: known) }
             })
     }
 

@@ -31,18 +31,16 @@ final class LayerAdmin: Sendable {
     private let lanes: SerialQueues<Digest?> = SerialQueues(
         "layers", threads: maxThreads, capacity: 256, bufferSize: stepSize)
     private let proofs: LayerProofs
-    private let skeletons: SkeletonDrafts
     /// Layers that are being written. Only the jobs of its layer use a draft.
     private let drafts: Mutex<[Digest: any Draft]> = Mutex([:])
     private let authoritiesFound = Atomic(0)
     private let areAuthoritiesUnusable = Atomic(false)
 
     init(
-        images: ImageAdmin, skeletons: SkeletonDrafts, syncer: Syncer, hashing: HashingMode, counters: GateCounters,
+        images: ImageAdmin, syncer: Syncer, hashing: HashingMode, counters: GateCounters,
         outbox: Outbox, log: GateLog
     ) {
         self.images = images
-        self.skeletons = skeletons
         authorities = images.store.trust.authorities
         self.syncer = syncer
         hasher = .selected(by: hashing)
@@ -107,7 +105,7 @@ final class LayerAdmin: Sendable {
 
     /// A draft deletes its files when it is released, which happens outside the lock.
     private func removeDraft(_ layer: Digest) {
-        if drafts.withLock({ $0.removeValue(forKey: layer) }) != nil { skeletons.discardUnfinished(layer) }
+        _ = drafts.withLock { $0.removeValue(forKey: layer) }
     }
 
     private func begin<New: Draft>(_ layer: Digest, _ make: () throws(StoreError) -> New) throws(StoreError) -> New {
@@ -155,7 +153,6 @@ final class LayerAdmin: Sendable {
     private func end(_ layer: Digest) throws(StoreError) {
         let draft: any Draft = try self.draft(layer)
         drafts.withLock { $0[layer] = nil }
-        defer { skeletons.discardUnfinished(layer) }
         let index: ChunkIndex = try draft.finish()
         if index.file != nil, images.store.layers.isUsable(layer), let stored = try images.store.layers.blob(of: layer)
         {
@@ -170,7 +167,6 @@ final class LayerAdmin: Sendable {
                 syncer.wrote(complete: true)
             }
             images.remover.newLayers.note(layer)
-            skeletons.noteStored(layer)
         }
         log.log(.info, "layer written", ["layer": "\(layer)"])
     }
@@ -199,12 +195,11 @@ final class LayerAdmin: Sendable {
     ) throws(StoreError) -> File? {
         switch request {
         case .beginLayer(let layer):
-            let draft: LayerDraft = try begin(layer) { () throws(StoreError) -> LayerDraft in
+            _ = try begin(layer) { () throws(StoreError) -> LayerDraft in
                 let draft: LayerDraft = try images.store.layers.begin(layer, hasher: hasher)
                 try requireRoom(for: layer, blobs: 1, chunks: 1)
                 return draft
             }
-            draft.skeleton = skeletons.begin(layer)
         case .beginFile(let file, let again):
             return try begin(file.layerID) { () throws(StoreError) -> FileDraft in
                 let draft: FileDraft = try images.store.layers.begin(file, again: again)
@@ -284,16 +279,14 @@ final class LayerAdmin: Sendable {
         try requireRoom(for: layer, blobs: files.count - 2, chunks: try BlobTable.chunkCount(of: files[2...]))
         let refusal = StoreError(.untrusted, "\(signer) has signed an invalid index", errno: EACCES)
         if images.store.trust.distrusts(signer) { throw refusal }
-        defer { skeletons.discardUnfinished(layer) }
         let isValid: Bool = try images.store.layers.addAttested(
             attestation, by: signer, headers: files[0], index: files.dropFirst(2).first,
-            dropDraft: { removeDraft(layer) }, beginSkeleton: { skeletons.begin(layer) },
+            dropDraft: { removeDraft(layer) },
             exclusively: { place throws(StoreError) in
                 try images.turn.withLock { _ throws(StoreError) in
                     if images.store.trust.distrusts(signer) { throw refusal }
                     try place()
                     images.remover.newLayers.note(layer)
-                    skeletons.noteStored(layer)
                 }
             })
         guard isValid else {

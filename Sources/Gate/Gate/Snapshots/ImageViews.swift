@@ -6,18 +6,10 @@ import ReadInterception
 import Synchronization
 
 /// Overlays that chunkgate mounts when their paths are used, and only for a while: docs/internals/formats/snapshots.md,
-/// "Views". One shows an image that containers use layer by layer, or a snapshot of BuildKit. Thread-safe.
+/// "Views". One shows an image that containers use layer by layer. Thread-safe.
 final class ImageViews: Sendable {
-    /// Mounts the layers of a stack, and waits for their skeletons.
-    typealias Preparation = @Sendable (GateProtocol.Stack) throws(StoreError) -> GateProtocol.SkeletonState
-
-    private struct View {
-        let id: UInt64
-        let stack: GateProtocol.Stack
-        /// The directory with `fs` and `work`; nil for an image, which has no use for them.
-        var directory: String?
-        var isWritable: Bool = false
-    }
+    /// Mounts the layers among these snapshots.
+    typealias Preparation = @Sendable ([UInt64]) throws(StoreError) -> Void
 
     private struct State {
         /// By the file system of a layer: its snapshot and those below, nearest first.
@@ -27,8 +19,6 @@ final class ImageViews: Sendable {
     }
 
     private static let idleMilliseconds: Int = 60_000
-    /// containerd holds a lock while it waits for the response to `View`.
-    private static let plainMilliseconds: Int = 5000
 
     private let store: Store
     private let links: LayerLinks
@@ -39,27 +29,31 @@ final class ImageViews: Sendable {
     private let isServing: Mutex<Bool?> = Mutex(nil)
     /// By snapshot: held during a mount or an unmount. Unmounting a writable overlay syncs its file system.
     private let changing = KeyLocks<UInt64>()
-    /// Lookups and unmounts by name, since a view waits for its skeletons.
+    /// Lookups by name, since a view waits for its layers.
     private let jobs = SerialQueues<String>("view-jobs", threads: 64, capacity: 256)
-    private let plain: PlainLayers
 
-    init(_ store: Store, skeletons: Skeletons, log: GateLog) {
-        plain = PlainLayers(skeletons: skeletons)
+    init(_ store: Store, log: GateLog) {
         self.store = store
         self.log = log
         links = LayerLinks(store.directory)
         root = store.directory.views
     }
 
-    /// Begins to answer lookups, unless it has. False if this node cannot.
-    func begin(_ prepare: @escaping Preparation) -> Bool {
+    /// Removes the views of an earlier process, and makes the empty lower directory of BuildKit's views.
+    func load() {
+        detachAll()
+        tolerating("cannot create the directory of views") {
+            // A program that takes the option for a part of the path finds an empty directory too.
+            for name in ["", "/empty", "/empty,xino=on"] { try Directory.create(root + name, mode: 0o700) }
+        }
+    }
+
+    /// Begins to answer lookups, unless it has, or this node cannot.
+    func begin(_ prepare: @escaping Preparation) {
         isServing.withLock { isServing in
-            if isServing == true { return true }
+            if isServing == true { return }
             do throws(SystemError) {
-                // A program that takes the option for a part of the path finds an empty directory too.
-                for name in ["", "/images", "/empty", "/empty,xino=off"] {
-                    try Directory.create(root + name, mode: 0o700)
-                }
+                for name in ["", "/images"] { try Directory.create(root + name, mode: 0o700) }
                 let directory = try LinkDirectory(at: root + "/images", source: "chunkd-views")
                 try jobs.start()
                 try Thread.start("views") { [self] in
@@ -74,7 +68,6 @@ final class ImageViews: Sendable {
                 }
                 isServing = false
             }
-            return isServing == true
         }
     }
 
@@ -83,174 +76,64 @@ final class ImageViews: Sendable {
         state.withLock { $0.stacks[LayerLinks.image(for: layer)] = [layer.id] + layer.below }
     }
 
-    /// Stores a `showSnapshot` request with its snapshot, since BuildKit keeps the path for longer than a worker lives.
-    func record(_ request: GateProtocol.Request, for id: UInt64) throws(SystemError) {
-        let path: String = directory(of: id) + "/view"
-        let frame: [UInt8] = GateProtocol.encode(request, number: 0)
-        guard (try? StoreFiles.read(path, limit: GateProtocol.maxFrameSize)) != frame else { return }
-        try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW).writeAll(frame, at: 0)
-    }
-
-    func isMounted(_ id: UInt64) -> Bool { state.withLock { $0.mounted[id] != nil } }
-
-    // MARK: Plain overlays
-
-    /// Calls `answer`, on any thread, with whether BuildKit can mount the lower directories of a snapshot by itself.
-    func checkPlain(_ id: UInt64, _ prepare: @escaping Preparation, _ answer: @escaping @Sendable (Bool) -> Void) {
-        let outcome = Monitor<Bool?>(nil)
-        let deadline: Monotonic = .now.adding(milliseconds: Self.plainMilliseconds)
-        let isQueued: Bool =
-            jobs.add("plain \(id)") { [self] _ in
-                let isPlain: Bool = view(ofSnapshot: id).map { makePlain(below: $0, prepare) } ?? false
-                outcome.update { $0 = isPlain }
-            } && jobs.add("answer \(id)") { _ in answer(outcome.wait(until: deadline) { $0 } ?? false) }
-        if !isQueued { answer(false) }
-    }
-
-    private func makePlain(below view: View, _ prepare: @escaping Preparation) -> Bool {
-        var lowers: [PlainLayers.Lower] = view.stack.lowers.map { id in
-            guard links.image(of: id) == nil else { return .mounted(.layer(id)) }
-            return .directory(directory(of: id) + "/fs") { [self] body in
-                // Running containers may be using what other clients have committed.
-                guard let own: View = self.view(ofSnapshot: id), own.isWritable else {
-                    throw SystemError(EOPNOTSUPP, "change snapshot \(id)", "it is not a step of BuildKit")
-                }
-                try ensureMounted(own, prepare)
-                defer { unmountUnused([id]) }
-                try body(place(id))
-            }
-        }
-        if let image: Digest = view.stack.image { lowers.append(.mounted(.image(image))) }
-        do {
-            _ = try prepare(view.stack)
-            try plain.require(lowers)
-            return true
-        } catch {
-            log.log(.info, "BuildKit has to compare whole trees", ["snapshot": "\(view.id)", "reason": "\(error)"])
-            return false
-        }
-    }
-
-    /// The lower snapshots of BuildKit's read-only snapshots, which it may mount at any time and without notice.
-    func lowersOfReadOnlySnapshots() -> Set<UInt64> {
-        let names: [String] =
-            tolerating("cannot list snapshots") { try StoreFiles.names(in: store.directory.root + "/snapshots") } ?? []
-        let views: [View] = names.compactMap { UInt64($0).flatMap(view(ofSnapshot:)) }
-        return Set(views.filter { !$0.isWritable }.flatMap(\.stack.lowers))
-    }
-
     // MARK: Mounting
 
-    /// The snapshot whose view has a name.
-    private func show(_ name: String, _ prepare: @escaping Preparation) throws(SystemError) -> UInt64? {
-        guard let view: View = Digest(hex: name).map(view(ofImage:)) ?? UInt64(name).flatMap(view(ofSnapshot:)) else {
+    /// The top snapshot of the image with this name, once its view is mounted.
+    private func show(_ name: String, _ prepare: Preparation) throws(SystemError) -> UInt64? {
+        guard let lowers: [UInt64] = Digest(hex: name).flatMap(snapshots(ofImage:)), let id = lowers.first else {
             return nil
         }
-        // Now, since the parent cannot change safely once it is below this overlay.
-        if view.isWritable, !isMounted(view.id) { _ = makePlain(below: view, prepare) }
-        do throws(StoreError) { try ensureMounted(view, prepare) } catch {
+        if state.withLock({ $0.mounted[id] != nil && $0.mounted.updateValue(.now, forKey: id) != nil }) { return id }
+        do throws(StoreError) {
+            try prepare(lowers)
+            try attempt("mount a view") { () throws(SystemError) in
+                try changing.withLocks([id]) { () throws(SystemError) in
+                    // An unmount that failed has left it.
+                    if !Mount.isMountPoint(place(id)) { try mount(id, above: lowers) }
+                    state.withLock { $0.mounted[id] = .now }
+                }
+            }
+        } catch {
             log.log(.warning, "an image's files cannot be shown", ["image": name, "error": "\(error)"])
             throw SystemError(EIO, "mount a view")
         }
-        return view.id
+        return id
     }
 
-    private func ensureMounted(_ view: View, _ prepare: Preparation) throws(StoreError) {
-        if state.withLock({ $0.mounted[view.id] != nil && $0.mounted.updateValue(.now, forKey: view.id) != nil }) {
-            return
-        }
-        // A parent that was just committed is still the upper directory of its own view.
-        unmountUnused(view.stack.lowers.filter { isMounted($0) && links.image(of: $0) == nil })
-        let skeletons: GateProtocol.SkeletonState = try prepare(view.stack)
-        try attempt("mount a view") { () throws(SystemError) in
-            // A lower snapshot may still be the upper directory of a view that is being unmounted.
-            try changing.withLocks(Set(view.stack.lowers + [view.id])) { () throws(SystemError) in
-                // An unmount that failed has left it.
-                if !Mount.isMountPoint(place(view.id)) { try mount(view, skeletons) }
-                state.withLock { $0.mounted[view.id] = .now }
-            }
-        }
-    }
-
-    private func view(ofImage manifest: Digest) -> View? {
+    private func snapshots(ofImage manifest: Digest) -> [UInt64]? {
         let tops: Set<Digest> = store.pulls.table.withLock { table in
             table[manifest]?.last.map { table.fileSystems(of: $0.chain) } ?? []
         }
-        let ids: [UInt64]? = state.withLock { state in tops.sorted().compactMap { state.stacks[$0] }.first }
-        return ids.map { View(id: $0[0], stack: GateProtocol.Stack(lowers: $0)) }
+        return state.withLock { state in tops.sorted().compactMap { state.stacks[$0] }.first }
     }
 
-    private func view(ofSnapshot id: UInt64) -> View? {
-        let request: GateProtocol.Request? = tolerating("cannot read the record of a view", mayBeMissing: true) {
-            let frame: [UInt8] = try StoreFiles.read(directory(of: id) + "/view", limit: GateProtocol.maxFrameSize)
-            return try GateProtocol.decodeRequest(frame).request
-        }
-        guard case .showSnapshot(id, let stack, let isWritable)? = request else { return nil }
-        return View(id: id, stack: stack, directory: directory(of: id), isWritable: isWritable)
-    }
-
-    private func directory(of id: UInt64) -> String { "\(store.directory.root)/snapshots/\(id)" }
     private func place(_ id: UInt64) -> String { "\(root)/\(id)/\(LayerTree.directoryName)" }
 
-    private func mount(_ view: View, _ skeletons: GateProtocol.SkeletonState) throws(SystemError) {
-        let base: String = "\(root)/\(view.id)"
-        for path in [base, place(view.id)] { try Directory.create(path, mode: 0o700) }
-        // Only the file system of an upper directory keeps its inode numbers. The absolute path also marks the overlay as
-        // ours for `LayerLinks`.
-        let upper: String = view.directory.map { $0 + "/fs" } ?? base + "/upper"
-        let work: String = (view.directory ?? base) + "/work"
-        if view.directory == nil { for path in [upper, work] { try Directory.create(path, mode: 0o755) } }
-        var lowers: [String] = []
-        func add(_ path: String, below name: SkeletonName) {
-            lowers += skeletons == .ready ? ["lower/\(name)", path] : [path]
-        }
-        for id in view.stack.lowers {
-            if links.image(of: id) == nil {
-                lowers.append("snapshots/\(id)/fs")
-            } else {
-                add("lower/\(id)/\(LayerTree.directoryName)", below: .layer(id))
-            }
-        }
-        if let image: Digest = view.stack.image { add("images/\(image.hex)/mnt", below: .image(image)) }
-        let paths: [String] = ["upperdir=" + upper, "workdir=" + work, "lowerdir=" + lowers.joined(separator: ":")]
-        do throws(SystemError) {
-            try Mount.overlay(
-                ["index=off"] + skeletons.overlayOptions + paths, isWritable: view.isWritable,
-                relativeTo: store.directory.root, at: place(view.id))
-        } catch  where error.errno == E2BIG && skeletons == .ready { try mount(view, .missing) }
+    private func mount(_ id: UInt64, above lowers: [UInt64]) throws(SystemError) {
+        let base: String = "\(root)/\(id)"
+        for path in [base, place(id)] { try Directory.create(path, mode: 0o700) }
+        // Unpacked layers keep their inode numbers only beside an upper directory. Its absolute path also marks the
+        // overlay as ours for `LayerLinks`.
+        for name in ["upper", "work"] { try Directory.create("\(base)/\(name)", mode: 0o755) }
+        let options: [String] = [
+            "index=off", "xino=on", "upperdir=\(base)/upper", "workdir=\(base)/work",
+            "lowerdir=" + links.lowerDirectories(of: GateProtocol.Stack(lowers: lowers)),
+        ]
+        try Mount.overlay(options, isWritable: false, relativeTo: store.directory.root, at: place(id))
     }
 
     // MARK: Removing
 
     func forget(_ image: Digest, of id: UInt64) {
         state.withLock { $0.stacks[image] = nil }
-        if isMounted(id) { unmount(id, lazily: true) }
-    }
-
-    /// Unmounts a view unless it is in use, and then calls `resume` on another thread. False when too many wait.
-    func afterUnmount(of id: UInt64, _ resume: @escaping @Sendable () -> Void) -> Bool {
-        jobs.add("\(id)") { [self] _ in
-            unmountUnused([id])
-            resume()
-        }
+        if state.withLock({ $0.mounted[id] != nil }) { unmount(id, lazily: true) }
     }
 
     /// Unmounts the views that are not in use, and whose paths were not used for a while unless `isUrgent`.
     func unmountIdle(isUrgent: Bool = false) {
         let expired: Monotonic = .now.subtracting(milliseconds: isUrgent ? 0 : Self.idleMilliseconds)
-        unmountUnused(state.withLock { $0.mounted.filter { $0.value < expired }.map(\.key) }, since: expired)
-    }
-
-    /// A snapshot's view stays while it is bound elsewhere, since the next lookup would mount a second overlay on its
-    /// upper directory.
-    private func unmountUnused(_ ids: [UInt64], since: Monotonic = .now) {
-        guard !ids.isEmpty, let table = tolerating("cannot read the mount table", { try MountEntry.all() }) else {
-            return
-        }
-        for id in ids {
-            let device: String? = table.first { $0.mountPoint == place(id) }?.device
-            let isBound: Bool = table.contains { $0.device == device && !$0.mountPoint.hasSuffix("/views/\(id)/fs") }
-            if !isBound || links.image(of: id) != nil { unmount(id, lazily: false, unlessUsedAfter: since) }
+        for id in state.withLock({ $0.mounted.filter { $0.value < expired }.keys }) {
+            unmount(id, lazily: false, unlessUsedAfter: expired)
         }
     }
 

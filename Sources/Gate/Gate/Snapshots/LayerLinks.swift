@@ -31,17 +31,10 @@ struct LayerLinks {
         return try Directory.names(root + "/lower").compactMap { UInt64($0) }
     }
 
-    /// The skeletons that an overlay of a stack needs.
-    func skeletons(of stack: GateProtocol.Stack) -> [SkeletonName] {
-        stack.lowers.filter { image(of: $0) != nil }.map(SkeletonName.layer) + (stack.image.map { [.image($0)] } ?? [])
-    }
-
-    func userFiles(of stack: GateProtocol.Stack) -> UserFiles {
-        func skeleton(_ name: SkeletonName) -> UserFiles.Layer { .init(path: "\(root)/lower/\(name)", snapshot: nil) }
-        let layers: [UserFiles.Layer] = stack.lowers.map {
-            image(of: $0) == nil ? .init(path: "\(root)/snapshots/\($0)/fs", snapshot: $0) : skeleton(.layer($0))
-        }
-        return UserFiles(layers: layers + (stack.image.map { [skeleton(.image($0))] } ?? []))
+    /// The lower directories of an overlay, relative to the store.
+    func lowerDirectories(of stack: GateProtocol.Stack) -> String {
+        let paths: [String] = stack.lowers.map { "\(image(of: $0) == nil ? "snapshots" : "lower")/\($0)/fs" }
+        return (paths + (stack.image.map { ["images/\($0.hex)/mnt"] } ?? [])).joined(separator: ":")
     }
 
     func link(_ id: UInt64, to image: Digest) throws(SystemError) {

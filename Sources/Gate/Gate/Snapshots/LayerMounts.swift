@@ -23,12 +23,10 @@ final class LayerMounts: Sendable {
 
     private let images: ImageAdmin
     private let links: LayerLinks
-    private let skeletons: Skeletons
     private let mounted: Mutex<[UInt64: Mounted]> = Mutex([:])
 
-    init(_ images: ImageAdmin, skeletons: Skeletons) {
+    init(_ images: ImageAdmin) {
         self.images = images
-        self.skeletons = skeletons
         links = LayerLinks(images.store.directory)
     }
 
@@ -43,7 +41,7 @@ final class LayerMounts: Sendable {
             }
         }
         let isUsable: Bool =
-            found.count == ids.count && found.allSatisfy { Mount.isMountPoint($0.mountPath) }
+            found.count == ids.count && found.allSatisfy { images.mounts.isMountedForContainers($0.digest) }
             && images.store.trust.invalidLayer(among: found.flatMap(\.blobs)) == nil
         return isUsable ? found : nil
     }
@@ -64,22 +62,20 @@ final class LayerMounts: Sendable {
 
     // MARK: With the turn
 
+    /// - Parameter results: nil to take over the mount of an earlier process as it is.
     func mount(_ id: UInt64, _ digest: Digest, after results: StepResults?) throws(StoreError) {
         let image: StoredImage = try images.blobs.load(digest)
-        try images.mounts.mount(image, after: results)
-        skeletons.note(image, as: .layer(id))
+        try images.mounts.mount(image, forContainers: results != nil, after: results)
         mounted.withLock { $0[id] = Mounted(image: image, since: .now, lastUse: .now, promised: $0[id]?.promised) }
     }
 
     func forget(_ id: UInt64) { mounted.withLock { $0[id] = nil } }
 
-    /// - Parameter needed: snapshots that must stay mounted although no overlay has them now.
-    func unmountIdle(keeping needed: () -> Set<UInt64>) {
+    func unmountIdle() {
         guard mounted.withLock({ $0.count }) > Self.maxIdle,
             let table = tolerating("cannot read the mount table", { try MountEntry.all() })
         else { return }
-        var used: Set<UInt64> = Set(table.flatMap(links.snapshots))
-        if mounted.withLock({ $0.keys.count { !used.contains($0) } }) > Self.maxIdle { used.formUnion(needed()) }
+        let used: Set<UInt64> = Set(table.flatMap(links.snapshots))
         let expired: Monotonic = .now.subtracting(milliseconds: Self.promiseMilliseconds)
         let surplus: [(key: UInt64, value: Mounted)] = mounted.withLock { mounted in
             for id in used { mounted[id]?.lastUse = .now }

@@ -29,10 +29,11 @@ final class MappedLayers: Sendable {
             let plain: String = "\(root)/snapshots/\(id)/l"
             promised[id] = .now
             // containerd asks several times for one start, and may be using the directories now.
-            if Mount.isMountPoint(plain + "/s") { return }
+            let last: String = stack.image?.hex ?? stack.lowers.last?.description ?? ""
+            if Mount.isMountPoint("\(plain)/\(last)") { return }
             try clear(base)
             let users: File = try Self.open(namespace)
-            for path in [root + "/lower", root + "/mapped", base, base + "/m", plain] {
+            for path in [root + "/mapped", base, base + "/m", plain] {
                 try Directory.create(path, mode: 0o700)
             }
             // Earlier versions of chunksnap use this path.
@@ -58,7 +59,6 @@ final class MappedLayers: Sendable {
                 try Directory.link(cover + "/mnt", to: "../image")
                 try Mount.show(cover, at: "\(plain)/\(image.hex)")
             }
-            try show(root + "/lower", as: "s", entries: links.skeletons(of: stack).map(\.description))
         }
     }
 

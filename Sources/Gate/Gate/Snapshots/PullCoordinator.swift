@@ -41,7 +41,9 @@ final class PullCoordinator: Sendable {
         switch request {
         case .mountLayers(let ids): return layers.promise(ids).map { .done(UInt64($0)) }
         case .openImage(let digest, mount: true, _):
-            return held.withLock { $0[digest]?.info }.flatMap { Mount.isMountPoint($0.path) ? .image($0) : nil }
+            return held.withLock { $0[digest]?.info }.flatMap {
+                images.mounts.isMountedForContainers(digest) ? .image($0) : nil
+            }
         case .checkChain(let digest, let chains):
             return held.withLock { $0[digest]?.digests }.map { Self.check(chains, in: $0, of: digest) }
         case .closeImage(let digest):
@@ -119,21 +121,18 @@ final class PullCoordinator: Sendable {
         let image = try images.blobs.load(digest)
         var info = try images.reports.info(image)
         guard mount else { return info }
-        if !info.mounted {
-            try refuseWithheld(digest)
-            try images.mounts.mount(image, after: results)
+        if !images.mounts.isMountedForContainers(digest) {
+            if !info.mounted { try refuseWithheld(digest) }
+            try images.mounts.mount(image, forContainers: true, after: results)
             info = try images.reports.info(image)
             outbox.send(.image(info))
         }
         held.withLock { $0[digest] = (info, image.digests) }
-        layers.skeletons.note(image, as: .image(digest))
-        layers.skeletons.begin(.image(digest))
         return info
     }
 
     private func close(_ digest: Digest) throws(StoreError) {
         held.withLock { $0[digest] = nil }
-        defer { layers.skeletons.release(.image(digest)) }
         try images.mounts.unmount(digest, despiteCopies: true)
         _ = images.mounts.detachCopies(of: digest)
         images.mounts.awaitEnd(of: digest)

@@ -171,6 +171,7 @@ final class SnapshotDirectories: Sendable {
             let made = try Directory.open(temporary, beneath: directory)
             try makeDirectory("fs", in: made, mode: (model?.st_mode ?? 0o755) & 0o7777, owner)
             try makeDirectory("work", in: made, mode: 0o711, Owner(user: 0, group: 0))
+            MetacopyMigration.markPlain(made)
             try retrying("renameat", "\(id)") {
                 renameat(directory.descriptor, temporary, directory.descriptor, "\(id)")
             }

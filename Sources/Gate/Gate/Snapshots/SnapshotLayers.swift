@@ -11,7 +11,6 @@ import Synchronization
 final class SnapshotLayers: Sendable {
     let links: LayerLinks
     let views: ImageViews
-    let skeletons: Skeletons
     private let images: ImageAdmin
     let mounts: LayerMounts
     private let log: GateLog
@@ -23,20 +22,18 @@ final class SnapshotLayers: Sendable {
 
     private var store: Store { images.store }
 
-    init(images: ImageAdmin, skeletons: Skeletons, log: GateLog) {
+    init(images: ImageAdmin, log: GateLog) {
         self.images = images
-        self.skeletons = skeletons
         self.log = log
         links = LayerLinks(images.store.directory)
-        mounts = LayerMounts(images, skeletons: skeletons)
-        views = ImageViews(images.store, skeletons: skeletons, log: log)
+        mounts = LayerMounts(images)
+        views = ImageViews(images.store, log: log)
     }
 
     /// Takes over what an earlier process has left.
     func load() {
-        views.detachAll()
+        views.load()
         store.pulls.load()
-        skeletons.load()
         do {
             var layers: [Digest: Digest] = try store.index.read { $0.parts.compactMapValues(\.chain) }
             store.pulls.table.withLock { for (image, chain) in layers { $0.add(fileSystem: image, of: chain) } }
@@ -68,43 +65,22 @@ final class SnapshotLayers: Sendable {
 
     func add(_ layer: GateProtocol.SnapshotLayer, after results: StepResults) throws(StoreError) {
         try addFileSystem(layer, after: results)
-        if !layer.isRestored { skeletons.begin(.layer(layer.id)) }
         views.note(layer)
-        _ = views.begin(prepareView)
+        views.begin(prepareView)
     }
 
-    /// Records and answers a `showSnapshot` request. It needs no turn.
-    func show(
-        _ id: UInt64, _ request: GateProtocol.Request, isWritable: Bool, _ answer: @escaping SnapshotAnswer
-    ) {
-        guard views.begin(prepareView) else { return answer(.done(0)) }
-        do throws(SystemError) { try views.record(request, for: id) } catch {
-            return answer(.refused(error.errno, "\(error)"))
+    /// Mounts the layers of a view. It takes the turn itself.
+    private func prepareView(_ lowers: [UInt64]) throws(StoreError) {
+        let ids: [UInt64] = lowers.filter { links.image(of: $0) != nil }
+        guard promise(ids) == nil else { return }
+        let mounted = Monitor<Result<Int, StoreError>?>(nil)
+        images.run { [self] results throws(StoreError) in
+            let incomplete: Int = try mount(ids, after: results)
+            mounted.update { $0 = .success(incomplete) }
+        } refuse: { error in
+            mounted.update { $0 = .failure(error) }
         }
-        guard !isWritable else { return answer(.done(1)) }
-        views.checkPlain(id, prepareView) { answer(.reply(errno: 0, value: 1, message: $0 ? "plain" : "")) }
-    }
-
-    /// Mounts the layers of a view and waits for their skeletons. It takes the turn itself.
-    private func prepareView(_ stack: GateProtocol.Stack) throws(StoreError) -> GateProtocol.SkeletonState {
-        let ids: [UInt64] = stack.lowers.filter { links.image(of: $0) != nil }
-        if promise(ids) == nil {
-            let mounted = Monitor<Result<Int, StoreError>?>(nil)
-            images.run { [self] results throws(StoreError) in
-                let incomplete: Int = try mount(ids, after: results)
-                mounted.update { $0 = .success(incomplete) }
-            } refuse: { error in
-                mounted.update { $0 = .failure(error) }
-            }
-            _ = try mounted.wait { $0 }?.get()
-        }
-        // Its mount point would pass for an empty image.
-        if let image: Digest = stack.image, !Mount.isMountPoint(store.directory.mountPoint(image)) {
-            throw StoreError(.notFound, "image \(image) is not mounted", errno: ENOENT)
-        }
-        let outcome = Monitor<GateProtocol.SkeletonState?>(nil)
-        skeletons.require(links.skeletons(of: stack), mayWait: true) { state in outcome.update { $0 = state } }
-        return outcome.wait { $0 } ?? .missing
+        _ = try mounted.wait { $0 }?.get()
     }
 
     private func addFileSystem(_ layer: GateProtocol.SnapshotLayer, after results: StepResults) throws(StoreError) {
@@ -186,7 +162,7 @@ final class SnapshotLayers: Sendable {
             guard let image: Digest = links.image(of: id) else {
                 throw StoreError(.notFound, "snapshot \(id) has no layer", errno: ENOENT)
             }
-            if !Mount.isMountPoint(store.directory.mountPoint(image)) {
+            if !images.mounts.isMountedForContainers(image) {
                 // A mount takes longer with a larger bootstrap, so other requests get the turn in between.
                 if bytes > SlowStep.maxQuickBytes { throw StoreError(lacking: .read(image, bytes: 0) { _ in }) }
                 bytes += (try? store.records.bootstrapFile(image).size()) ?? 0
@@ -229,7 +205,6 @@ final class SnapshotLayers: Sendable {
                 .info, "a removed layer keeps its space while it is in use",
                 ["snapshot": "\(id)", "user": images.mounts.user(of: image)])
         }
-        skeletons.release(.layer(id))
     }
 
     private func discard(_ image: Digest, of chain: Digest?) -> Bool {
@@ -251,10 +226,10 @@ final class SnapshotLayers: Sendable {
         guard let digest: Digest = links.image(of: id) else { return nil }
         let image = tolerating("cannot load an image", expecting: [ENOENT]) { try store.images.image(digest) }
         guard let image else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
-        let metadata: UInt64 = image.bootstrapSize + skeletons.bytes(of: .layer(id))
+        let metadata: UInt64 = image.bootstrapSize + ((try? File(naming: image.spreadPath).size()) ?? 0)
         return .snapshotUsage(
             id: id, bytes: image.blobs.reduce(metadata) { $0 + $1.boundaries.rawSize },
-            inodes: skeletons.inodeCount(of: digest))
+            inodes: store.records.inodeCount(of: digest))
     }
 
     /// Does what no request triggers. It takes the turn itself.
@@ -267,8 +242,7 @@ final class SnapshotLayers: Sendable {
             for (image, entry) in unwanted.withLock({ $0 }) where entry.due < .now && discard(image, of: entry.chain) {
                 unwanted.withLock { $0[image] = nil }
             }
-            mounts.unmountIdle(keeping: views.lowersOfReadOnlySnapshots)
-            skeletons.maintain()
+            mounts.unmountIdle()
         }
     }
 }

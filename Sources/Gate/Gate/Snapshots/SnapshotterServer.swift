@@ -108,23 +108,8 @@ final class SnapshotterServer: Sendable {
         case .removeSnapshot(let id) where layers.links.image(of: id) != nil:
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
         case .snapshotUsage(let id) where layers.links.image(of: id) != nil:
-            // containerd asks only once, so the skeleton must be in the answer.
-            return layers.skeletons.afterBuild(of: .layer(id)) { [gate] in
-                let isQueued: Bool = gate.admin.add {
-                    answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)"))
-                }
-                if !isQueued { answer(Self.busy) }
-            }
-        case .removeSnapshot(let id) where layers.views.isMounted(id):
-            isQueued = layers.views.afterUnmount(of: id) { [gate] in
-                if !gate.snapshots.take(request, answer) { answer(Self.busy) }
-            }
-        case .awaitSkeletons(let stack, let mayWait):
-            let users: UserFiles = layers.links.userFiles(of: stack)
-            return layers.skeletons.require(layers.links.skeletons(of: stack), mayWait: mayWait) {
-                answer(.reply(errno: 0, value: $0.rawValue, message: users.report))
-            }
-        case .showSnapshot(let id, _, let isWritable): return layers.show(id, request, isWritable: isWritable, answer)
+            isQueued = gate.admin.add { answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)")) }
+        case .migrateSnapshots(let stack, let mayWait): isQueued = gate.migration.take(stack, mayWait: mayWait, answer)
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         case .removeRecord(let process, let record): isQueued = records.take(process: process, record, answer)

@@ -71,6 +71,12 @@ final class ImageRecords: Sendable {
         }
     }
 
+    /// The number of inodes that a bootstrap's superblock states; 0 if it cannot be read.
+    func inodeCount(of digest: Digest) -> UInt64 {
+        var field = ByteReader((try? bootstrapFile(digest).bytes(at: 1024 + 16, count: 8)) ?? [])
+        return field.integer() ?? 0
+    }
+
     func forgetBootstrap(_ digest: Digest) { bootstraps.withLock { _ = $0.removeValue(forKey: digest) } }
 
     /// Checks a bootstrap's digest again, before a mount: its file may have rotted since it was added. Then calls

@@ -23,8 +23,6 @@ final class LayerDraft: Draft, @unchecked Sendable {
 
     /// The digest that the archive must have.
     let layer: Digest
-    /// Gets the entries as they arrive.
-    var skeleton: SkeletonDraft?
     private let path: String
     private let data: File
     private let headers: File
@@ -78,8 +76,7 @@ final class LayerDraft: Draft, @unchecked Sendable {
         try attempting {
             try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try writer.add($0) })
             // The entries are read again from the headers when an image is opened.
-            let entries: [LayerEntry] = splitter.takeEntries()
-            skeleton?.add(entries)
+            _ = splitter.takeEntries()
             try writer.wait()
         }
     }

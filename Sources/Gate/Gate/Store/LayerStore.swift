@@ -89,7 +89,7 @@ struct LayerStore {
     ///   - exclusively: runs the last step, which must not overlap a removal. The headers are checked before it.
     func addAttested(
         _ attestation: LayerAttestation, by indexer: String, headers: File, index: File?, dropDraft: () -> Void,
-        beginSkeleton: () -> SkeletonDraft?, exclusively: (() throws(StoreError) -> Void) throws(StoreError) -> Void
+        exclusively: (() throws(StoreError) -> Void) throws(StoreError) -> Void
     ) throws(StoreError) -> Bool {
         try Self.checkKind(of: attestation, index)
         guard attestation.index == nil || index != nil else {
@@ -115,9 +115,8 @@ struct LayerStore {
             try StoreFiles.copyChecked(
                 headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: attestation.headers)
             if attestation.index == nil, try !files.staged.headersAreWholeArchive() { return false }
-            let skeleton: SkeletonDraft? = beginSkeleton()
             // Headers that cannot be read would be in the way of the archive itself.
-            try files.staged.eachEntry { skeleton?.add([$0]) }
+            try files.staged.eachEntry { _ in }
         }
         try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
             try files.staged.finish(index: attestation.index)

@@ -7,12 +7,11 @@ import LinuxSystem
 ///
 ///     FORMAT                          layout version
 ///     blobs/KEY/{data,map,index.caibx}
-///     images/DIGEST/{manifest,bootstrap.erofs,withheld,mnt/}
+///     images/DIGEST/{manifest,bootstrap.erofs,spread.erofs,withheld,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
-///     lower/{SNAPSHOT,DIGEST}s/       skeletons, each beside an empty `…\s`
 ///     pulls/MANIFEST
 ///     unfinished/LAYER-RIGHT
-///     views/{images,SNAPSHOT/fs}
+///     views/{images,empty,SNAPSHOT/fs}
 ///
 /// Immutable files (manifest, bootstrap, index) are checked against their digests whenever they are loaded. So they
 /// need no fsync: a file that a power cut tore is refused and fetched again.

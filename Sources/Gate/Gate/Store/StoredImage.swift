@@ -16,10 +16,17 @@ struct StoredImage: Sendable {
     let isOCI: Bool
     /// Whether it is an OCI image that was made of a `FileList`.
     let isModel: Bool
+    /// Whether it is to be mounted with the inode numbers that containers need: see `SpreadImage`.
+    var isSpread: Bool = false
 
     /// The blobs whose layers it relies on. A built image may share them, but has its own metadata.
     var layers: [Blob] { isOCI ? blobs : [] }
     var bootstrapPath: String { directory + "/bootstrap.erofs" }
+    var spreadPath: String { "\(directory)/\(SpreadImage.fileName)" }
+    /// The file that is mounted.
+    var sourcePath: String { isSpread ? spreadPath : bootstrapPath }
+    /// An empty file. It exists while a mount that was replaced may still read through FUSE.
+    var dependentNote: String { directory + "/replaced" }
     /// The directory on which the gate mounts the image.
     var mountPath: String { directory + "/mnt" }
 

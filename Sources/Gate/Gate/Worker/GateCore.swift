@@ -17,6 +17,7 @@ final class GateCore: Sendable {
     let images: ImageAdmin
     let snapshots: SnapshotDirectories
     let snapshotLayers: SnapshotLayers
+    let migration: MetacopyMigration
     let containerImages: PullCoordinator
     let layers: LayerAdmin
     let ports: KeptPorts
@@ -28,6 +29,7 @@ final class GateCore: Sendable {
     let epoch: UInt64
     let deadlines: DeadlineWatch
     let syncer: Syncer
+    private let oldSkeletons: OldSkeletons
     private let trimmer: CacheTrimmer
     private let kernel: KernelVerdict
     private let unsafeMounts: UnsafeMounts
@@ -69,12 +71,11 @@ final class GateCore: Sendable {
         images = ImageAdmin(store: store, blobs: blobs, engine: engine, syncer: syncer, context)
         snapshots = SnapshotDirectories(store: store, counters: counters, log: log, engine: engine)
         ports = KeptPorts(supervisor: supervisor)
-        let skeletons = Skeletons(
-            store: store, trash: snapshots.trash, cleanups: images.cleanups, counters: counters, log: log)
         layers = LayerAdmin(
-            images: images, skeletons: skeletons.drafts, syncer: syncer, hashing: options.hashing, counters: counters,
-            outbox: outbox, log: log)
-        snapshotLayers = SnapshotLayers(images: images, skeletons: skeletons, log: log)
+            images: images, syncer: syncer, hashing: options.hashing, counters: counters, outbox: outbox, log: log)
+        snapshotLayers = SnapshotLayers(images: images, log: log)
+        migration = MetacopyMigration(store.directory, log: log)
+        oldSkeletons = OldSkeletons(store.directory, trash: snapshots.trash)
         containerImages = PullCoordinator(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
     }
@@ -86,6 +87,7 @@ final class GateCore: Sendable {
         try trimmer.start(blobs: blobs, syncer: syncer)
         try fills.start()
         try snapshots.start()
+        try migration.start()
         try admin.start()
         try images.builds.start()
         try images.cleanups.start()
@@ -107,12 +109,14 @@ final class GateCore: Sendable {
             images.mounts.revive(isFresh: isFresh)
             snapshotLayers.load()
         }
+        if oldSkeletons.find(mayBePromised: !blobs.all.isEmpty) { migration.forgetMarks() }
         try Thread.start("upkeep") { [self] in
             let never = Monitor(())
             while true {
                 _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.upkeepInterval)) { _ -> Bool? in nil }
                 snapshots.mapped.removeExpired()
                 snapshotLayers.maintain()
+                oldSkeletons.removeUnused()
                 Heap.trim()
             }
         }

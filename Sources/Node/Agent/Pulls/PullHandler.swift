@@ -237,6 +237,14 @@ final class PullHandler: Sendable {
 
     // MARK: - Errors
 
+    /// Records for `explain` that chunksnap has left the rest of a pulled image to containerd.
+    func noteUnpacked(_ image: UnpackedImage) {
+        guard let reference = try? Reference(image.reference) else { return }
+        var facts: PullPlan.Facts = PullPlan.Facts()
+        facts.obstacle = image.reason
+        images.containers.log(PullPlan(facts), ImageResolver.canonical(reference), image.manifestDigest)
+    }
+
     private func result(
         after error: any Error, _ kind: PullPlan.Failure.Kind, _ request: ContainerPullRequest, _ reference: Reference
     ) async -> Result {

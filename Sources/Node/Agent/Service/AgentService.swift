@@ -101,6 +101,7 @@ package final class AgentService: ControlService {
     }
     package func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         node.metrics.snapshots.mirror(request)
+        for image in request.unpackedImages ?? [] { puller.noteUnpacked(image) }
         return SnapshotterCountersReply()
     }
     package func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply {

@@ -47,7 +47,6 @@ struct Doctor {
         if let counters {
             checks += [engineCheck(counters), KernelDoctor.check(counters)]
             if let check = KernelDoctor.fuseCheck(counters, release: HostSystem.release) { checks.append(check) }
-            if let check = KernelDoctor.inodeCheck(counters) { checks.append(check) }
         }
         checks.append(await completionCheck())
         if let check = snapshotCheck() { checks.append(check) }

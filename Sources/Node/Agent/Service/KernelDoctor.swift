@@ -60,29 +60,6 @@ enum KernelDoctor {
                 + "gate.engine to loop; see docs/install/kernels.md")
     }
 
-    /// What containers see differently from overlayfs for lack of skeletons. Nil if nothing is known to differ.
-    static func inodeCheck(_ counters: [GateProtocol.Counter: UInt64]) -> DoctorCheck? {
-        func check(_ found: String, _ advice: String) -> DoctorCheck {
-            DoctorCheck(
-                name: "inode numbers", status: .warn, found: found, advice: advice + "; see docs/use/limits.md, Files")
-        }
-        let effect: String = "containers see one device per layer, so du -x skips files and tar can fail"
-        if counters[.skeletonsUnsupported] ?? 0 > 0 {
-            return check(
-                "overlayfs cannot use metacopy on this node: " + effect,
-                "put stateDir on ext4, xfs or btrfs, or list the affected repositories in snapshotter.unpacked")
-        }
-        if let errors = counters[.skeletonErrors], errors > 0 {
-            return check(
-                "\(errors) attempts to build a layer's skeleton failed: its " + effect,
-                "fix the cause in chunkgate's log, and restart those containers")
-        }
-        guard let omitted = counters[.skeletonOmissions], omitted > 0 else { return nil }
-        return check(
-            "\(omitted) files or directories of images have inode numbers too large for JavaScript and 32-bit programs",
-            "chunkgate's log has the cause; for EPERM, reboot, so that chunkgate has the capabilities of its new unit")
-    }
-
     /// A defect that chunkgate avoids does not make the node unhealthy.
     static func problems(_ counters: [GateProtocol.Counter: UInt64]) -> [HealthProblem] {
         guard counters[.unsafeMounts] ?? 0 > 0 else { return [] }

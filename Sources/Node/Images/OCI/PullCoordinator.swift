@@ -95,7 +95,6 @@ package final class PullCoordinator {
                 of: manifest, caller: opener.pulls.unconfirmedClient(of: manifest.request.reference))
         }
         try await puller.space.keepingLayers(of: manifest) {
-            expectSkeletons(of: manifest)
             let indexed: ResolvedManifest = await puller.indexes.indexed(manifest)
             var facts: PullPlan.Facts = known
             facts.missingLayers = indexed.missingLayers.count
@@ -119,12 +118,6 @@ package final class PullCoordinator {
             try await opener.mount(pulled: pulled, name: name)
             opener.table.unfinished.remove(manifest.digest)
         }
-    }
-
-    private func expectSkeletons(of manifest: ResolvedManifest) {
-        let layers: [Digest] = manifest.missingDiffIDs.prefix(GateProtocol.maxNativeLayers).map(\.diffID)
-        guard manifest.request.inheritedLayers != nil, !layers.isEmpty else { return }
-        dependencies.gate.current?.send(.expectSkeletons(layers))
     }
 
     /// Whether containerd can have a layer of an image whose download is still running.

@@ -33,6 +33,7 @@ extension SnapshotService {
             logger.warning(
                 "containerd unpacks a layer that chunkd cannot mount",
                 metadata: ["reference": "\(target.reference)", "layer": "\(target.name)", "error": "\(error)"])
+            counters.noteUnpacked(target, because: error.message)
             if isNew { await tolerating("cannot remove an unusable layer") { try await remove(target.name) } }
             return false
         }

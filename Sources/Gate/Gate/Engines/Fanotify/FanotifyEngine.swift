@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import ReadInterception
 
@@ -40,6 +41,8 @@ struct FanotifyEngine: Engine {
     func unmark(_ data: File, in shard: Shard) throws(SystemError) { try groups[shard.number].unmark(data) }
     func intercept(_ blob: Blob) throws(SystemError) { try mark(blob.data, in: shard(for: blob.inode)) }
     func bypass(_ blob: Blob) throws(SystemError) { try unmark(blob.data, in: shard(for: blob.inode)) }
+
+    var spreadForm: SpreadImage.Form? { erofs.spreadForm }
 
     func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
         // Such a kernel has this engine only as long as mounts of an earlier gate need their marks.

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import ReadInterception
 import Synchronization
@@ -18,7 +19,7 @@ struct FuseServer {
     let router: ReadRouter
     let requests: RequestLoop
     let shards: [Shard]
-    let erofs: ErofsMounter
+    var erofs: ErofsMounter
     let log: GateLog
     /// The files of the machine's loop devices when this process began. Some may belong to another chunkgate.
     let earlierLoopFiles: Set<String>
@@ -54,6 +55,7 @@ extension FuseBased {
     var name: String { "fuse" }
     var blocksMounts: Bool { true }
     var shards: [Shard] { server.shards }
+    var spreadForm: SpreadImage.Form? { KernelTest.hasErofs() ? server.erofs.spreadForm : nil }
     var loops: [any ReaderLoop] { [server.requests, server.trees] }
 
     init(_ context: EngineContext) throws(SystemError) { self.init(server: try FuseServer(context)) }

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import ReadInterception
 
@@ -17,7 +18,10 @@ struct FuseEngine: FuseBased {
         guard KernelTest.hasErofs() else { return try mountTree(image, tree) }
         guard image.fitsLoopDevices else { return try mountWithoutLoopDevices(image, tree) }
         if !image.blobs.allSatisfy(\.isFullyCached) {
-            do throws(SystemError) { return try mountOnDeviceFiles(image) } catch  where error.errno == ENOTBLK {}
+            do throws(SystemError) { return try mountOnDeviceFiles(image) } catch {
+                // A nested image needs a loop device even here, and the next attempt tells whether there is one.
+                guard error.errno == ENOTBLK || (image.isSpread && spreadForm == .nested) else { throw error }
+            }
         }
         try mountOnLoopDevices(image) { failure throws(SystemError) in
             guard failure.hasNoDevice else { throw failure.cause }
@@ -27,9 +31,15 @@ struct FuseEngine: FuseBased {
 }
 
 /// EROFS reads loop devices, so a blob bypasses this process as soon as it is complete (docs/internals/kernel.md, law 23).
+/// It mounts images in the same way on every kernel.
 struct LoopEngine: FuseBased {
-    let server: FuseServer
+    private(set) var server: FuseServer
     var way: GateProtocol.ReadWay { server.trees.isEmpty ? .loopDevices : .trees }
+
+    init(server: FuseServer) {
+        self.server = server
+        self.server.erofs.spreadForm = .nested
+    }
 
     func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
         guard KernelTest.hasErofs() else { return try mountTree(image, tree) }
@@ -42,6 +52,7 @@ struct LoopEngine: FuseBased {
 struct TreeEngine: FuseBased {
     let server: FuseServer
     let way: GateProtocol.ReadWay = .trees
+    let spreadForm: SpreadImage.Form? = nil
 
     func mount(_ image: StoredImage, tree: TreeSource) throws(SystemError) {
         try mountTree(image, tree)

@@ -18,8 +18,11 @@ final class ImageTree: ReaderAnswers {
     private let tree: BootstrapTree
     /// In the order of the device table.
     private let blobs: [Blob]
+    /// The factor from the bootstrap's inode numbers to those that programs see.
+    private let spacing: UInt64
 
-    init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel) {
+    init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel, isSpread: Bool = false) {
+        spacing = isSpread ? SpreadImage.spacing : 1
         (self.image, self.tree, self.blobs, self.channel) = (image, tree, blobs, channel)
     }
 
@@ -48,7 +51,7 @@ final class ImageTree: ReaderAnswers {
                 answer(held.number, .allow)
                 return nil
             }
-            switch try TreeAnswer(request, tree) {
+            switch try TreeAnswer(request, tree, spacing: spacing) {
             case .bytes(let bytes): channel.answer(request.unique, bytes)
             case .error(let error): channel.refuse(request.unique, error)
             }

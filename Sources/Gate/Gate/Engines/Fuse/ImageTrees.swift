@@ -34,9 +34,10 @@ final class ImageTrees: ReaderLoop {
     // MARK: Mounts
 
     func mount(_ image: StoredImage, tree: BootstrapTree, readAheadKiB: Int) throws(SystemError) {
-        let (requests, mount) = try ImageTree.make(source: image.bootstrapPath)
-        // It only names the image. An open file would keep the image in use until systemd has closed its copy.
-        let file = try File(naming: image.bootstrapPath)
+        let (requests, mount) = try ImageTree.make(source: image.sourcePath)
+        // It only names the image and its numbering. An open file would keep the image in use until systemd has closed
+        // its copy.
+        let file = try File(naming: image.sourcePath)
         let number = table.withLock { table in
             table.last += 1
             return table.last
@@ -85,7 +86,8 @@ final class ImageTrees: ReaderLoop {
                     for name in [name, KeptName.treeBootstrap(number)] { drop(name) }
                     continue
                 }
-                let image = try blobs.load(digest)
+                var image = try blobs.load(digest)
+                image.isSpread = SpreadFile.isNamed(by: try bootstrap.path())
                 try records.withBootstrap(of: image) { bytes throws(StoreError) in
                     do throws(SystemError) {
                         let served = served(number, image, try image.tree(of: Array(bytes)), requests: requests)
@@ -103,7 +105,7 @@ final class ImageTrees: ReaderLoop {
         Served(
             tree: ImageTree(
                 image.digest, tree, blobs: image.blobs.map { .init(inode: $0.inode.inode, data: $0.reader) },
-                channel: FuseChannel(requests, number: number, slots: slots)),
+                channel: FuseChannel(requests, number: number, slots: slots), isSpread: image.isSpread),
             mountPath: image.mountPath, thread: LoopThread("tree-\(number)"))
     }
 

@@ -21,7 +21,8 @@ enum TreeAnswer {
         node == rootNode ? tree.root : node &- 2
     }
 
-    init(_ request: FuseRequest, _ tree: BootstrapTree) throws(ErofsError) {
+    /// - Parameter spacing: the factor from the tree's inode numbers to those that programs see.
+    init(_ request: FuseRequest, _ tree: BootstrapTree, spacing: UInt64) throws(ErofsError) {
         let inode = Self.inode(request.node, tree)
         switch request.code {
         case .start:
@@ -31,10 +32,10 @@ enum TreeAnswer {
             ]
             self = request.start(needed: .maxPages, wanted: wanted).map { .bytes($0) } ?? .error(EPROTO)
         case .lookup where request.name.count > NAME_MAX: self = .error(ENAMETOOLONG)
-        case .lookup: self = .bytes(try Self.lookup(request.name, inode, tree))
+        case .lookup: self = .bytes(try Self.lookup(request.name, inode, tree, spacing))
         case .attributes:
             var out = FuseWriter()
-            out.add(try Self.attributes(inode, tree), for: Self.validity)
+            out.add(try Self.attributes(inode, tree, spacing), for: Self.validity)
             self = .bytes(out.bytes)
         case .link: self = .bytes(try tree.target(ofLink: inode))
         case .space: self = .bytes(Self.space(tree))
@@ -52,32 +53,34 @@ enum TreeAnswer {
             self = .bytes(
                 try Self.list(
                     inode, from: position, room: min(Int(room), FuseWriter.maxRead),
-                    withAttributes: request.code == .listWithAttributes, tree))
+                    withAttributes: request.code == .listWithAttributes, tree, spacing))
         // Without open and close, which would tell nothing, the kernel saves their requests from then on.
         default: self = .error(ENOSYS)
         }
     }
 
-    private static func attributes(_ inode: UInt64, _ tree: BootstrapTree) throws(ErofsError) -> FuseAttributes {
+    private static func attributes(
+        _ inode: UInt64, _ tree: BootstrapTree, _ spacing: UInt64
+    ) throws(ErofsError) -> FuseAttributes {
         let found = try tree.node(inode)
         var out = FuseAttributes(
-            inode: inode, mode: found.type.mode | UInt32(found.permissions), size: found.size)
+            inode: inode * spacing, mode: found.type.mode | UInt32(found.permissions), size: found.size)
         (out.links, out.uid, out.gid) = (found.links, found.uid, found.gid)
         out.device = found.device?.encoded ?? 0
         (out.seconds, out.nanoseconds) = (found.seconds, found.nanoseconds)
         return out
     }
 
-    private static func lookup(_ name: [UInt8], _ directory: UInt64, _ tree: BootstrapTree) throws(ErofsError)
-        -> [UInt8]
-    {
+    private static func lookup(
+        _ name: [UInt8], _ directory: UInt64, _ tree: BootstrapTree, _ spacing: UInt64
+    ) throws(ErofsError) -> [UInt8] {
         var out = FuseWriter()
         guard let child = try tree.child(name, of: directory) else {
             // The kernel may remember that there is none.
             out.add(node: 0, nameFor: validity, FuseAttributes(inode: 0, mode: 0), for: 0)
             return out.bytes
         }
-        out.add(node: node(child, tree), nameFor: validity, try attributes(child, tree), for: validity)
+        out.add(node: node(child, tree), nameFor: validity, try attributes(child, tree, spacing), for: validity)
         return out.bytes
     }
 
@@ -93,7 +96,8 @@ enum TreeAnswer {
     }
 
     private static func list(
-        _ directory: UInt64, from position: UInt64, room: Int, withAttributes: Bool, _ tree: BootstrapTree
+        _ directory: UInt64, from position: UInt64, room: Int, withAttributes: Bool, _ tree: BootstrapTree,
+        _ spacing: UInt64
     ) throws(ErofsError) -> [UInt8] {
         let (entrySize, attributesSize) = (24, 128)
         var out = FuseWriter()
@@ -105,10 +109,11 @@ enum TreeAnswer {
                 // The kernel knows these two already, and takes no node for them.
                 let isKnown = entry.name == [UInt8(ascii: ".")] || entry.name == Array("..".utf8)
                 out.add(
-                    node: isKnown ? 0 : node(entry.node, tree), nameFor: validity, try attributes(entry.node, tree),
+                    node: isKnown ? 0 : node(entry.node, tree), nameFor: validity,
+                    try attributes(entry.node, tree, spacing),
                     for: validity)
             }
-            out.add(entry.node)
+            out.add(entry.node * spacing)
             out.add(next)
             out.add(UInt32(entry.name.count))
             out.add(entry.type.mode >> 12)

@@ -1,14 +1,11 @@
-"""Skeletons give containers the inode numbers of overlayfs, and change nothing else."""
+"""A container's overlay behaves as on unpacked layers, for its programs and for the tools that read its directories."""
 
 import contextlib
 import io
+import mmap
 import os
-import re
 import shutil
-import signal
 import tarfile
-import threading
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -40,7 +37,6 @@ def require_same(ours, theirs):
 
 
 def change(root):
-    """Most of these copy no data with `metacopy`."""
     os.chmod(root / "d/mode", 0o600)
     os.chown(root / "d/owner", 5, 6)
     for number, directory in enumerate(("d", DEEP)):
@@ -51,7 +47,7 @@ def change(root):
     os.utime(root / "d/written", (7, 7))
     os.unlink(root / "d/gone")
     os.unlink(root / "tree/sub/gone")
-    # On overlayfs this copies the directory: `directory-rename` in docs/use/limits.md.
+    # overlayfs refuses to rename a lower directory, so this copies it.
     shutil.move(root / "tree", root / "d/tree")
 
 
@@ -60,9 +56,9 @@ def without_new_numbers(found):
     return {path: entry | {"inode is as listed": None} for path, entry in found.items()}
 
 
-def without_devices(found):
-    """For a read-only mount of BuildKit: `build-devices` in docs/use/limits.md."""
-    return {path: entry | {"is on the root's device": None} for path, entry in found.items()}
+def without_doubles(found):
+    """For a read-only mount of BuildKit: `build-numbers` in docs/use/limits.md."""
+    return {path: entry | {"inode is distinct as a double": None} for path, entry in found.items()}
 
 
 @contextlib.contextmanager
@@ -108,7 +104,7 @@ def test_commits(scene, host):
         if client == "BuildKit":
             # These are the options with which it finds a step's changes in the first lower directory.
             assert found.type == "overlay" and {option.partition("=")[0] for option in found.options} <= BUILDKIT_OPTIONS
-            seen[-1] = without_devices(seen[-1])
+            seen[-1] = without_doubles(seen[-1])
         containerd.snapshots("Remove", "KeyRequest", key=name)
         return seen, layer
 
@@ -122,74 +118,82 @@ def test_commits(scene, host):
         assert our_layer == their_layer, f"{client}: {[entry[:6] for entry in set(our_layer) ^ set(their_layer)]}"
 
 
-def item(name, content=b"", **fields):
-    entry = tarfile.TarInfo(name)
-    for field, value in fields.items():
-        setattr(entry, field, value)
-    return entry, content
+@pytest.mark.healthy
+def test_mapping_after_chown(scene, host):
+    """A database maps its file read-only, and another process writes to it."""
+    chain = pull(scene, host).chains[-1]
+    for containerd in (scene.baseline, host.containerd):
+        with containerd.snapshot(chain) as found, containerd.mounted(found, True) as root:
+            change(root)
+            for name in ("d/mode", "d/owner", "moved-0", "linked-0"):
+                with (root / name).open("rb") as reader, mmap.mmap(reader.fileno(), 0, prot=mmap.PROT_READ) as mapping:
+                    with (root / name).open("r+b") as writer:
+                        writer.write(b"committed")
+                    assert mapping[:9] == b"committed", name
+
+
+def upper_directory(found):
+    return next(Path(option.removeprefix("upperdir=")) for option in found.options if option.startswith("upperdir="))
 
 
 @pytest.mark.healthy
-@pytest.mark.parametrize("is_usable", [True, False], ids=["completed", "discarded"])
-def test_drafts(scene, host, is_usable):
-    """The skeleton is begun before the layer below has arrived. Later entries change what earlier ones have created."""
-    count = 600
-    entries = [
-        item("shared", type=tarfile.DIRTYPE, mode=0o2775, gid=9), item("shared/inherits", b"a"), item("owned", b"b", uid=5, gid=6),
-        item("twice", b"first"), item("twice", b"second", mode=0o600), item("linked", b"c"),
-        item("other-name", type=tarfile.LNKTYPE, linkname="linked"), item("through", type=tarfile.SYMTYPE, linkname="shared"),
-        item("through/link", b"d"), item("file", b"e"), item("file", type=tarfile.DIRTYPE), item(".wh.base"), item("setuid", mode=0o4755),
-        *([] if is_usable else [item("replaced/file", b"f"), item("replaced", b"g")]),
-        *(item(f"many/{number}", b"x" * number) for number in range(count))]
-    image, released = scene.image(scene.base(), Layer.of_entries(entries)), threading.Event()
+def test_copy_of_the_upper_directory(scene, host):
+    """Checkpoint tools archive it."""
+    def copied(containerd):
+        with containerd.snapshot(chain) as found, containerd.mounted(found, True) as root:
+            change(root)
+            upper = upper_directory(found)
+            return {path.relative_to(upper): path.read_bytes() for path in upper.rglob("*") if path.is_file()}
 
-    def hold(path):
-        # The sample for the layer's key comes first.
-        if image.layers[0].digest in path and scene.registry.sampled[image.layers[0].digest]:
-            released.wait(cri.TIMEOUT)
-
-    before = len(host.log("chunkgate"))
-    with ThreadPoolExecutor() as pool, scene.registry.observing(hold):
-        pulled = pool.submit(host.containerd.pull, image)
-        try:
-            rig.until(cri.TIMEOUT, "the draft is complete", lambda: list(host.state.glob(f"gate/lower/.new-draft-*/many/{count - 1}")))
-        finally:
-            released.set()
-        pulled.result()
-    scene.baseline.pull(image)
-    with host.containerd.files(image.chains[-1]) as ours, scene.baseline.files(image.chains[-1]) as theirs:
-        require_same(listing(ours), listing(theirs))
-    drafted = max(map(int, re.findall(r"drafted\W+(\d+)", host.log("chunkgate")[before:])))
-    assert drafted >= count if is_usable else drafted == 0
+    chain = pull(scene, host).chains[-1]
+    assert copied(host.containerd) == copied(scene.baseline)
 
 
 @pytest.mark.healthy
-def test_draft_from_an_index(scene, host):
-    """The skeleton is built while chunksnap is frozen, and so before containerd can ask for the layer."""
-    count = 600
-    layer = Layer.of_files({f"lazy/{number}": b"x" * number for number in range(count)})
-    image, (chunksnap,) = scene.image(scene.base(), layer, is_indexed=True), host.pids("chunksnap")
-    is_frozen = threading.Event()
+def test_scanner_with_its_own_options(scene, host):
+    """It mounts the lower directories of a container or a view, and expects one for each layer."""
+    image = pull(scene, host)
+    with scene.baseline.files(image.chains[-1]) as root:
+        expected = {name: (root / name).read_bytes() for name in NAMES}
+    for method in ("Prepare", "View"):
+        with host.containerd.snapshot(image.chains[-1], method=method) as found:
+            assert len(cri.lower_directories(found)) == len(image.layers)
+            assert {option.partition("=")[0] for option in found.options} - {"index", "xino", "lowerdir"} == (
+                {"upperdir", "workdir"} if method == "Prepare" else set())
+            found.options[:] = [found.options[-1]]
+            with host.containerd.mounted(found) as root:
+                assert {name: (root / name).read_bytes() for name in NAMES} == expected
 
-    def freeze(path):
-        if "/referrers/" in path and not is_frozen.is_set():
-            is_frozen.set()
-            os.kill(chunksnap, signal.SIGSTOP)
 
-    before = len(host.log("chunkgate"))
-    with ThreadPoolExecutor() as pool, scene.registry.observing(freeze):
-        pulled = pool.submit(host.containerd.pull, image)
-        try:
-            rig.until(cri.TIMEOUT, "the draft is complete",
-                      lambda: len(list(host.state.glob("gate/lower/.new-draft-*/lazy/*"))) == count)
-        finally:
-            is_frozen.set()
-            os.kill(chunksnap, signal.SIGCONT)
-        pulled.result()
-    scene.baseline.pull(image)
-    with host.containerd.files(image.chains[-1]) as ours, scene.baseline.files(image.chains[-1]) as theirs:
-        require_same(listing(ours), listing(theirs))
-    assert max(map(int, re.findall(r"drafted\W+(\d+)", host.log("chunkgate")[before:]))) == count
+def numbers(root):
+    return {path.relative_to(root): path.lstat().st_ino for path in root.rglob("*")}
+
+
+def test_stable_numbers(scene, host):
+    """They survive a copy-up, the kernel's forgetting of the files, a new worker and a reboot."""
+    image = pull(scene, host)
+    host.await_complete(image)
+    copied = Path("d/mode")
+
+    def current():
+        response = host.containerd.retry(lambda: host.containerd.snapshots("Mounts", "KeyRequest", key="stable"))
+        with host.containerd.mounted(cri.messages()["MountsResponse"].FromString(response).mounts[0], True) as root:
+            return numbers(root)
+
+    with host.containerd.snapshot(image.chains[-1], "stable") as found:
+        with host.containerd.mounted(found, True) as root:
+            expected = numbers(root)
+            (root / copied).chmod(0o600)
+            assert numbers(root) == expected
+        if os.environ.get("CHUNKD_ENGINE") == "tree":
+            # `tree-numbers` in docs/use/limits.md.
+            expected[copied] = (upper_directory(found) / copied).stat().st_ino
+        assert current() == expected
+        host.replace_worker()
+        assert current() == expected
+        host.power_off()
+        host.power_on()
+        assert current() == expected
 
 
 @pytest.mark.healthy
@@ -210,7 +214,7 @@ def test_reading_without_a_mount(scene, host):
     """containerd 2.3 and image scanners take each file from the first lower directory that has it."""
     def read(containerd):
         with containerd.snapshot(image.chains[-1]) as found:
-            lowers = [Path(path) for path in cri.lower_directories(found, with_skeletons=True)]
+            lowers = [Path(path) for path in cri.lower_directories(found)]
             assert all(lower.is_dir() for lower in lowers)
             return [next(lower / name for lower in lowers if (lower / name).exists()).read_bytes() for name in ("base", *NAMES)]
 
@@ -236,7 +240,7 @@ def test_users(scene, host, user):
 @pytest.mark.healthy
 @pytest.mark.parametrize("name", ["etc/passwd", "etc/group", "store/users"])
 def test_users_after_chmod(scene, host, name):
-    """The file is copied up without its data, so containerd 2.3 must not read it from the upper directory."""
+    """containerd 2.3 reads the file from the upper directory."""
     files = {"etc/passwd": b"app:x:1234:1235::/:/busybox\n", "etc/group": b"app:x:1235:\nvideo:x:44:app\n"}
     links = []
     if name not in files:
@@ -256,7 +260,7 @@ def test_users_after_chmod(scene, host, name):
         (overlay,) = mounts(containerd)
         with containerd.mounted(overlay, True) as root:
             (root / name).chmod(0o664)
-        assert (mounts(containerd)[-1].type == "overlay") == (containerd is scene.baseline)
+        assert list(mounts(containerd)) == [overlay]
         rig.run(*ctr(containerd, "commit", built.chains[-1], "step"))
         containerd.pull(built)
         for has_user_namespace in user_namespaces():
@@ -288,50 +292,18 @@ def test_mount_of_buildkit_outlives_the_worker(scene, host):
             host.replace_worker(upgrade=True)
             change(root)
             before = listing(root)
-        rig.until(cri.TIMEOUT, "the path is back", lambda: os.path.exists(found.source))
         with mounted_by("BuildKit", host.containerd, found, True) as root:
             assert listing(root) == before
     host.await_agent()
 
 
-def test_file_that_no_skeleton_can_hold(scene, host):
-    """ext4 has one block for the attributes of a file."""
+def test_large_attributes(scene, host):
+    """They fill more than the 64 KiB that an inode has to itself, and more than ext4 could store."""
     entry = tarfile.TarInfo("large")
-    entry.pax_headers = {"SCHILY.xattr.user.large": "x" * 20_000}
-    image = scene.image(scene.base(), Layer.of_entries([(entry, b"content")]))
+    entry.pax_headers = {f"SCHILY.xattr.user.{name}": name * 40_000 for name in "xy"}
+    image = scene.image(scene.base(), Layer.of_entries([(entry, b"content"), (tarfile.TarInfo("next"), b"other")]))
     host.containerd.pull(image)
     with host.containerd.files(image.chains[-1]) as root:
-        assert (root / "large").read_bytes() == b"content" and os.getxattr(root / "large", "user.large") == b"x" * 20_000
-        assert (root / "base").stat().st_ino < 1 << 32
-    report = rig.run("sh", "-c", '"$@" || :', "-", *host.command("chunkctl", "doctor", "--config", host.config))
-    assert "inode numbers" in report, report
-
-
-def skeleton_of(host, image):
-    with host.containerd.snapshot(image.chains[-1]) as found:
-        return Path(cri.lower_directories(found, with_skeletons=True)[0].replace("\\", ""))
-
-
-def test_unsynced_skeletons(scene, host):
-    """A power cut can keep a file's size and lose its mark. A new worker alone loses nothing, and a container may use them."""
-    image = pull(scene, host)
-    host.await_complete(image)
-    with scene.baseline.files(image.chains[-1]) as root:
-        expected = listing(root)
-    with host.containerd.files(image.chains[-1]) as root:
-        skeleton = skeleton_of(host, image)
-        built = skeleton.stat().st_ctime_ns
-        host.replace_worker()
-        assert host.containerd.retry(lambda: skeleton_of(host, image)).stat().st_ino == skeleton.stat().st_ino
-        require_same(listing(root), expected)
-    host.power_off()
-    # On a slow machine it may have been synced meanwhile, and then no power cut damages it.
-    if skeleton.stat().st_ctime_ns == built:
-        os.removexattr(skeleton / "d/kept", "trusted.overlay.metacopy")
-    host.power_on()
-    with host.containerd.files(image.chains[-1]) as root:
-        require_same(listing(root), expected)
-    # As after an upgrade from a release without skeletons.
-    shutil.rmtree(skeleton)
-    with host.containerd.files(image.chains[-1]) as root:
-        require_same(listing(root), expected)
+        assert (root / "large").read_bytes() == b"content" and (root / "next").read_bytes() == b"other"
+        assert [os.getxattr(root / "large", f"user.{name}") for name in "xy"] == [b"x" * 40_000, b"y" * 40_000]
+        assert all(entry["inode is distinct as a double"] for entry in listing(root).values())

@@ -2,13 +2,13 @@ import CLinux
 import Glibc
 import LinuxSystem
 
-/// Makes one lower directory usable in an overlay without `metacopy` and `redirect_dir`, and prints the numbers of its
-/// inodes that have several names. Every step leaves the merged tree as it was, so the program may be killed at any time.
+/// Makes a snapshot's directory usable in an overlay without `metacopy` and `redirect_dir`. Every step leaves the
+/// merged tree as it was, so the program may be killed at any time.
 ///
 /// It is a process of its own, because the worker's reads of a layer would not wait for missing chunks.
-enum PlainLayerProgram {
+enum CopyUpProgram {
     /// Selects this program. Its arguments are the directory, and optionally an overlay whose upper directory that is.
-    static let variable: String = "CHUNKGATE_PLAIN_LAYER"
+    static let variable: String = "CHUNKGATE_COPY_UP"
 
     private static let redirect: String = "trusted.overlay.redirect"
 
@@ -16,10 +16,11 @@ enum PlainLayerProgram {
     private struct Survey {
         var filesWithoutData: [[UInt8]] = []
         var renamedDirectories: [[UInt8]] = []
-        var linkedInodes: Set<UInt64> = []
     }
 
     static func run(_ arguments: [String]) throws(SystemError) {
+        // The next worker may give the directory to a container.
+        try retrying("prctl") { clinux_end_with_parent() }
         guard let path: String = arguments.first else { throw SystemError(EINVAL, "find the directory") }
         let layer: File = try Directory.open(path)
         let found: Survey = try survey(layer)
@@ -29,7 +30,6 @@ enum PlainLayerProgram {
             for file in found.filesWithoutData { try copyUpData(of: file, in: merged) }
             for directory in found.renamedDirectories { try detach(directory, in: merged, upper: layer) }
         }
-        for inode in found.linkedInodes { print(inode) }
     }
 
     private static func survey(_ layer: File) throws(SystemError) -> Survey {
@@ -39,11 +39,13 @@ enum PlainLayerProgram {
                 if try entry.hasAttribute(redirect) { found.renamedDirectories.append(entry.path) }
                 return
             }
-            if entry.isRegular, try entry.hasAttribute(SkeletonWriter.metacopy) {
+            if entry.isRegular, try entry.hasAttribute("trusted.overlay.metacopy") {
+                // Writing its data would remove the attribute, and chunkgate may not set it again.
+                guard try !entry.hasAttribute("security.capability") else {
+                    throw SystemError(EPERM, "copy up", "a file with capabilities")
+                }
                 found.filesWithoutData.append(entry.path)
             }
-            // All whiteouts of an overlay are one inode.
-            if entry.status.st_nlink > 1, !entry.isWhiteout { found.linkedInodes.insert(UInt64(entry.status.st_ino)) }
         }
         return found
     }
@@ -51,7 +53,7 @@ enum PlainLayerProgram {
     /// overlayfs copies a file's data when it is opened for writing.
     private static func copyUpData(of path: [UInt8], in merged: File) throws(SystemError) {
         let before: stat = try merged.entry(at: path).status()
-        // These copies only make a build faster, so they must not fill the disk that the build needs.
+        // The container also runs without these copies, so they must not fill the disk.
         let space = try FileSystemSpace(of: merged)
         guard space.free >= DiskFloor.bytes(of: space) + UInt64(before.st_size) else {
             throw SystemError(ENOSPC, "copy up", String(decoding: path, as: UTF8.self))
@@ -91,7 +93,6 @@ private struct EntryWalk: TreeVisitor {
 
         var isDirectory: Bool { status.st_mode & S_IFMT == S_IFDIR }
         var isRegular: Bool { status.st_mode & S_IFMT == S_IFREG }
-        var isWhiteout: Bool { status.st_mode & S_IFMT == S_IFCHR && status.st_rdev == 0 }
 
         func hasAttribute(_ attribute: String) throws(SystemError) -> Bool {
             let full: [CChar] = "/proc/self/fd/\(directory)/".utf8CString.dropLast() + name

@@ -8,10 +8,10 @@ import SwiftProtobuf
 import TestSupport
 import Testing
 
-/// The skeletons of native images, whose makers choose every name and attribute. Tests/System/layers has those
+/// The inode numbers of native images, whose makers choose every name and attribute. Tests/System/layers has those
 /// of OCI images.
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"), .timeLimit(.minutes(2)))
-struct SkeletonTests {
+struct InodeNumberTests {
     private let scratch: ScratchDirectory
     private let tree: String
     private let image: GateImage
@@ -19,7 +19,7 @@ struct SkeletonTests {
     private let layer: String
 
     init() async throws {
-        scratch = try ScratchDirectory("skeleton")
+        scratch = try ScratchDirectory("numbers")
         tree = try scratch.makeDirectory("tree")
         let script = """
             import os, sys
@@ -39,7 +39,7 @@ struct SkeletonTests {
         layer = try await node.pull(image)
     }
 
-    private var skeleton: String { "\(node.gate.state)/gate/lower/\(image.digest.hex)s" }
+    private var directory: String { "\(node.gate.state)/gate/images/\(image.digest.hex)" }
 
     private func mount(_ answer: WireMount) throws -> String {
         let root = try scratch.makeDirectory("root")
@@ -47,7 +47,7 @@ struct SkeletonTests {
         return root
     }
 
-    @Test func filesHaveSmallNumbersOnOneDeviceAndTheirOwnData() async throws {
+    @Test func filesAreOnOneDeviceAndDistinctAsDoubles() async throws {
         let root = try mount(try await node.prepare("container", parent: layer))
         defer { try? Mount.unmount(root) }
         func find(_ directory: String, _ format: String) throws -> [Substring] {
@@ -56,10 +56,10 @@ struct SkeletonTests {
         }
         #expect(try find(root, "%P %M %U:%G %l") == find(tree, "%P %M %U:%G %l"))
         #expect(try Set(find(root, "%D")).count == 1)
-        let numbers = try find(root, "%i").compactMap { UInt32($0) }
+        let numbers = try find(root, "%i").compactMap { UInt64($0).map(Double.init) }
         #expect(numbers.count == 12 && Set(numbers).count == 10, "\(numbers)")
         #expect(try Directory.owner(scratch.appending("outside")) == (0, 0))
-        #expect(node.agent.accesses().isEmpty, "the skeleton was made by reading files")
+        #expect(node.agent.accesses().isEmpty, "a file was read")
         let reader = try ProcessFixture(
             ["diff", "-r", "--no-dereference", "-x", "pipe", "-x", "null", tree, root],
             logFile: scratch.appending("diff.log"))
@@ -67,18 +67,37 @@ struct SkeletonTests {
         #expect(reader.wait(atMost: .zero) == 0, "\(reader.log)")
     }
 
-    @Test func aSkeletonWithoutItsImageGivesErrors() async throws {
-        let answer = try await node.prepare("container", parent: layer)
-        try Mount.unmount("\(node.gate.state)/gate/images/\(image.digest.hex)/mnt")
-        let root = try mount(answer)
+    @Test func aDamagedSpreadFileIsWrittenAgain() async throws {
+        let path = directory + "/spread.erofs"
+        let right = try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)
+        try Mount.unmount(directory + "/mnt")
+        try File(path: path, flags: O_WRONLY).writeAll([0xFF], at: 8200)
+        let root = try mount(try await node.prepare("container", parent: layer))
         defer { try? Mount.unmount(root) }
-        #expect(Directory.exists(root + "/d/e"))
-        #expect(throws: SystemError.self) { try File(path: root + "/d/one", flags: O_RDONLY).bytes(at: 0, count: 1) }
+        #expect(Directory.exists(root + "/d/e/two"))
+        #expect(try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20) == right)
     }
 
-    @Test func aRemovedImageGoesWithItsSkeletonDespiteACopyOfItsMount() async throws {
+    @Test func aVolumeKeepsItsNumbersWhenAContainerNeedsOthers() async throws {
+        try File(path: tree + "/other", flags: O_CREAT | O_WRONLY).writeAll([1], at: 0)
+        let second = try ScratchDirectory("second")
+        let other = try GateImage(tree: tree, in: second)
+        let volume = try second.makeDirectory("volume")
+        try Mount.bind(try node.agent.open(other).path, onto: volume, isConfined: true)
+        defer { try? Mount.unmount(volume) }
+        let root = try mount(try await node.prepare("container", parent: try await node.pull(other)))
+        defer { try? Mount.unmount(root) }
+        let names = ["/d/one", "/d/e/two", "/marked/three", "/other"]
+        #expect(try Set(names.map { Double(try FileIdentity(path: root + $0).inode) }).count == names.count)
+        #expect(try names.allSatisfy { try FileIdentity(path: volume + $0).inode < 2048 })
+        let reader = try ProcessFixture(
+            ["cmp", tree + "/d/one", volume + "/d/one"], logFile: scratch.appending("cmp.log"))
+        try node.agent.serve(other) { reader.poll() != nil }
+        #expect(reader.wait(atMost: .zero) == 0, "\(reader.log)")
+    }
+
+    @Test func aRemovedImageGoesDespiteACopyOfItsMount() async throws {
         _ = try await node.prepare("container", parent: layer)
-        #expect(Directory.exists(skeleton))
         let ready = scratch.appending("ready")
         let monitor = try ProcessFixture(
             ["unshare", "--mount", "--propagation", "private", "sh", "-c", "touch \(ready); exec sleep 600"],
@@ -92,6 +111,6 @@ struct SkeletonTests {
             throw FixtureError("no reply")
         }
         #expect(errno == 0, "\(message)")
-        #expect(try Directory.names(node.gate.state + "/gate/lower").isEmpty && monitor.poll() == nil)
+        #expect(!Directory.exists(directory) && monitor.poll() == nil)
     }
 }

@@ -1,0 +1,86 @@
+"""Snapshots that release 0.5.0 mounted with `metacopy=on` keep every byte. test_upgrade.py does this with its programs."""
+
+import contextlib
+import os
+import struct
+
+import pytest
+import rig
+from rig import cri
+
+from .listing import listing
+from .test_overlays import change, pull, upper_directory
+
+# CAP_NET_BIND_SERVICE, effective.
+CAPABILITY = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
+
+
+def content(root):
+    return {path: entry | {"inode is as listed": None} for path, entry in listing(root).items()}
+
+
+def mount_of(host, key):
+    return cri.messages()["MountsResponse"].FromString(host.containerd.snapshots("Mounts", "KeyRequest", key=key)).mounts[0]
+
+
+@contextlib.contextmanager
+def old_container(host, found):
+    """Mounts a new snapshot as 0.5.0 did, which knew no mark."""
+    os.removexattr(upper_directory(found).parent, "trusted.chunkd.plain")
+    found.options.append("metacopy=on")
+    with host.containerd.mounted(found, True) as root:
+        yield root
+
+
+def check(host, found, expected, has_metacopy):
+    assert ("metacopy=on" in found.options) == has_metacopy, found
+    with host.containerd.mounted(found) as root:
+        assert content(root) == expected
+
+
+@pytest.mark.healthy
+def test_container(scene, host):
+    """It keeps `metacopy` while it runs, and is migrated when it starts again."""
+    with host.containerd.snapshot(pull(scene, host).chains[-1], "old") as found:
+        with old_container(host, found) as root:
+            change(root)
+            assert "trusted.overlay.metacopy" in os.listxattr(upper_directory(found) / "d/owner")
+            expected = content(root)
+            assert "metacopy=on" in mount_of(host, "old").options
+        check(host, mount_of(host, "old"), expected, has_metacopy=False)
+
+
+@pytest.mark.healthy
+def test_commit(scene, host):
+    """A new container on an old commit."""
+    labels = {"containerd.io/gc.root": "test"}
+    response = host.containerd.snapshots("Prepare", "PrepareRequest", key="step", parent=pull(scene, host).chains[-1], labels=labels)
+    with old_container(host, cri.messages()["MountsResponse"].FromString(response).mounts[0]) as root:
+        change(root)
+        expected = content(root)
+    rig.run("ctr", "-a", host.containerd.directory / "sock", "-n", "k8s.io", "snapshots", "--snapshotter", "chunkd", "commit", "old", "step")
+    with host.containerd.snapshot("old") as found, host.containerd.mounted(found) as root:
+        assert "metacopy=on" not in found.options
+        assert {path: entry for path, entry in content(root).items() if path} == {path: entry for path, entry in expected.items() if path}
+    host.containerd.snapshots("Remove", "KeyRequest", key="old")
+
+
+@pytest.mark.healthy
+@pytest.mark.parametrize("obstacle", ["capability", "full disk"])
+def test_obstacle(scene, host, obstacle):
+    """The container starts all the same, and loses nothing."""
+    filler = scene.disk / "filler"
+    with host.containerd.snapshot(pull(scene, host).chains[-1], "old") as found:
+        with old_container(host, found) as root:
+            change(root)
+            if obstacle == "capability":
+                os.setxattr(root / "d/kept", "security.capability", CAPABILITY)
+            expected = content(root)
+        try:
+            if obstacle == "full disk":
+                status = os.statvfs(scene.disk)
+                rig.run("fallocate", "-l", status.f_bavail * status.f_frsize - (1 << 20), filler)
+            check(host, mount_of(host, "old"), expected, has_metacopy=True)
+        finally:
+            filler.unlink(missing_ok=True)
+        check(host, mount_of(host, "old"), expected, has_metacopy=obstacle == "capability")
