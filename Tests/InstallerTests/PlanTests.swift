@@ -110,6 +110,19 @@ import Testing
         #expect(node.gateRestarts == (lacks ? 1 : 0))
     }
 
+    @Test(arguments: [Node.Release.Options.given("--state-dir /var/lib/chunkd"), .disabled, .invalid])
+    func chunksnapNeverHasAnOptionThatItRejects(options: Node.Release.Options) async throws {
+        let node = try await installed()
+        let (path, program) = (node.paths.snapshotOptions, node.paths.program("chunksnap"))
+        let wanted = try #require(node.disk[path])
+        node.disk[path] =
+            "OPTIONS=--state-dir /var/lib/chunkd --id-maps-skip-submounts --user 64711:64710 --log-format json\n"
+        node.version = "next"
+        node.change = { ($0.release.snapshotOptions, $0.runtime.release) = (options, ContainerdRelease("v2.1.4")) }
+        node.onStep = { [unowned node] in #expect(node.disk[program] != "next" || node.disk[path] == wanted, "\($0)") }
+        #expect(try await node.run() == .done && node.active[Units.snapshotter] == "next" && node.disk[path] == wanted)
+    }
+
     @Test func aBusyNodeIsRestartedLater() async throws {
         let node = try ModelNode(.eks)
         (node.isBusy, node.hasLazy) = (true, true)

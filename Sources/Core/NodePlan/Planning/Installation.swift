@@ -10,6 +10,7 @@ enum Installation {
         let options = try gateOptions(&draft)
         if !draft.node.isInstalled, !draft.node.has(draft.paths.settings) { Removal.removeGenerations(&draft) }
         Recovery.noteTotalLoss(&draft)
+        Services.removeFormerOption(&draft)
         writeFiles(&draft, gateOptions: options)
         Services.writeSnapshotter(&draft)
         Services.writeWatchdog(&draft)
