@@ -31,6 +31,7 @@ import Testing
         node.startContainerd()
         try await node.settle()
         #expect(node.startsPods && node.applied == nil && !node.hasLazy && node.restarts == 1)
+        #expect(!node.isLabeled)
         for _ in 0..<2 { #expect(try await node.run() == .finished(.incomplete) && node.restarts == 3) }
         #expect(node.startsPods && node.disk[node.platform.dropIn] == nil)
     }

@@ -168,6 +168,7 @@ import Testing
         let isDefault = story != .leaving && program.obstacle == nil
         try #require(node.startsPods && (node.settings?.isDefault == true) == isDefault, "\(ending) \(race.place)")
         try #require(isDefault || !node.hasLazy, race.place)
+        try #require(node.isLabeled == isDefault, race.place)
         if let obstacle = program.obstacle, story != .leaving {
             try #require(
                 ending != .done && (node.said + [ending.failure]).contains { $0.contains(obstacle) }, race.place)

@@ -71,6 +71,7 @@ import Testing
                     #expect(try await node.run(story.action, story.variables) == ending, place)
                 }
                 #expect(node.startsPods && node.settings == whole.settings && node.hasLazy == whole.hasLazy, place)
+                #expect(node.isLabeled == (node.settings?.isDefault == true), place)
                 // A node that has lost its units at the boot must be restarted again.
                 #expect(
                     node.restarts <= story.restarts + (boots && !layout.volatile.isEmpty ? max(1, story.restarts) : 0),

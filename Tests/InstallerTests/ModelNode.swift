@@ -34,6 +34,8 @@ final class ModelNode: Machine {
     /// Images that only overlayfs can serve, and images that only chunksnap can.
     var hasUnadopted = true
     var hasLazy = false
+    /// Whether containerd's namespace names chunkd as its default snapshotter.
+    var isLabeled = false
 
     var restarts = 0
     var gateRestarts = 0
@@ -160,7 +162,7 @@ final class ModelNode: Machine {
         case .restartGate: gateRestarts += 1
         case .awaitGate: #expect(active[Units.gate] != nil)
         case .requireQuiet(let forgets) where isBusy:
-            if forgets { hasLazy = false }
+            if forgets { (hasLazy, isLabeled) = (false, false) }
             return .wait("busy")
         case .restartContainerd(let purpose): return restart(purpose)
         case .recordRejection(let fingerprint): disk[paths.rejected] = fingerprint + "\nthe log"
@@ -173,7 +175,8 @@ final class ModelNode: Machine {
             adoptionFailure = isRequired ? "chunksnap does not answer" : nil
             if isRequired { return .planAgain }
         case .reconcile: #expect(health == .up && applied != nil)
-        case .forget: hasLazy = false
+        case .labelNamespace: isLabeled = true
+        case .forget: (hasLazy, isLabeled) = (false, false)
         case .purge: #expect(!hasContainers && !hasLazy && settings?.isDefault != true)
         case .say(let text): said.append(text)
         case .requireQuiet, .removeIfEmpty, .keepOnOverlayfs, .trustIndexers, .shareSettings, .installMirror,

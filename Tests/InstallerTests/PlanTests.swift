@@ -123,6 +123,31 @@ import Testing
         #expect(try await node.run() == .done && node.active[Units.snapshotter] == "next" && node.disk[path] == wanted)
     }
 
+    @Test(arguments: [off, off.merging(["CONTAINERD_REGISTER": "true"]) { $1 }, ["LEAVING": "true"]])
+    func theNamespaceIsLabeledWhileChunkdIsTheDefault(variables: [String: String]) async throws {
+        let node = try await installed()
+        #expect(node.isLabeled)
+        node.isLabeled = false
+        #expect(try await node.run() == .done && node.isLabeled, "an upgrade")
+        node.isLabeled = false
+        node.boot()
+        try await node.settle()
+        #expect(node.isLabeled, "a boot without containerd's state")
+        node.isBusy = true
+        #expect(try await node.run(.install, variables) == .waiting("busy") && node.isLabeled)
+        node.isBusy = false
+        node.afterStart = { [unowned node] in #expect(!node.isLabeled) }
+        #expect(try await node.run(.install, variables) == .done && !node.isLabeled)
+    }
+
+    @Test func theSettlersRollbackRemovesTheLabel() async throws {
+        let node = try await installed()
+        node.rejects = true
+        node.boot()
+        try await node.settle()
+        #expect(node.settings == nil && !node.isLabeled)
+    }
+
     @Test func aBusyNodeIsRestartedLater() async throws {
         let node = try ModelNode(.eks)
         (node.isBusy, node.hasLazy) = (true, true)

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
+scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
     takes_over_earlier keeps_link_counts stands_by embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
@@ -40,6 +40,9 @@ restart() {
 ctr() { on CONTAINERD_SUPPRESS_DEPRECATION_WARNINGS=true /t/ctr -a $address -n k8s.io --connect-timeout "${connect:-60s}" "$@"; }
 has_plugin() { ctr plugins ls | grep -E "^io.containerd.$1 +$2 .* ok *$" >/dev/null; }
 is_default() { has_plugin snapshotter.v1 chunkd && on grep -qx DEFAULT=true /run/chunkd-containerd/settings; }
+# label VALUE: sets the namespace's default snapshotter. An empty one removes it.
+label() { ctr namespaces label k8s.io "containerd.io/defaults/snapshotter=$1"; }
+has_label() { [ "$(ctr namespaces ls | sed -n 's|^k8s.io .*defaults/snapshotter=\([a-z]*\).*|\1|p')" = "$1" ]; }
 is_plain() { [ "$(ctr plugins ls | awk '($2 == "cri" && $1 ~ /grpc/ || $2 == "chunkd") && $NF == "ok" { print $2 }')" = cri ]; }
 # call METHOD: of containerd's API, with the request on standard input.
 call() {
@@ -86,13 +89,14 @@ removes() {
     on systemctl start chunkgate-remove || fail "the removal failed"
     is_plain || fail "containerd still uses chunkd"
     is_unchanged "after the removal"
+    ! has_label chunkd || fail "the removal leaves the namespace's label"
     has_copies 0 || fail "the removal leaves copies of layers"
     [ -z "$(on systemctl list-units --failed --no-legend 'chunk*')" ] || fail "a unit has failed"
     ctr images ls -q | while read -r name; do ctr images rm --sync "$name" >/dev/null; done
     : >"$work/disk/starts"
 }
-# import COUNT [OPTION…]: registry.test/preloaded-1:1 and so on.
-import() { "$repository/cluster/kubernetes/preloaded-images" "$1" | ctr images import "${@:2}" - >/dev/null; }
+# import COUNT [OPTION…]: registry.test/preloaded-1:1 and so on, by default on overlayfs.
+import() { "$repository/cluster/kubernetes/preloaded-images" "$1" | ctr images import --snapshotter overlayfs "${@:2}" - >/dev/null; }
 # remove_image NUMBER: under all its names.
 remove_image() {
     ctr images ls | awk -v name="registry.test/preloaded-$1:1" '$1 == name { wanted = $3 } { names[$3] = names[$3] " " $1 }
@@ -254,6 +258,29 @@ adopts() {
     [ "$(ctr images ls -q | grep registry.test)" = registry.test/preloaded-1:1 ] || fail "the wrong images were forgotten"
     removes
     restart
+}
+
+# Clients that name no snapshotter get chunkd while it is the default, unless the operator has chosen another.
+labels_namespace() {
+    installs
+    await has_settled
+    import 1 --local --snapshotter chunkd
+    discard
+    ctr containers create registry.test/preloaded-1:1 unnamed || fail "a client that names no snapshotter fails"
+    ctr containers rm unnamed
+    ctr namespaces label k8s.io owner=operator
+    label ''
+    installs
+    has_label chunkd || fail "the pod does not restore the label"
+    label native
+    installs
+    leaves
+    has_label native || fail "the operator's label was changed"
+    label ''
+    installs
+    has_label chunkd || fail "the switch does not set the label"
+    removes
+    [[ $(ctr namespaces ls) = *owner=operator* ]] || fail "another label of the namespace was lost"
 }
 
 # A chunksnap that is away for a moment is no reason to restart containerd again, for the pod or for the node's own unit.
@@ -447,6 +474,7 @@ take_over() {
         cmp "$programs/chunksnap" "$root/opt/chunkd/bin/chunksnap" || fail "$archive: the programs were not replaced"
         restarts 1 "$archive: a boot and an upgrade"
         is_default || fail "$archive: containerd has lost chunkd"
+        has_label chunkd || fail "$archive: the namespace lacks its label"
         for top in $(tops chunkd); do has_same_files "$top"; done
         removes
     done

@@ -10,6 +10,7 @@ boots() {
 works() {
     local top
     is_default || fail "$2: containerd has lost chunkd"
+    has_label chunkd || fail "$2: the namespace lacks its label"
     has_unpacked chunkd "$1" || fail "$2: chunksnap has $(unpacked chunkd) of $1 images"
     for top in $(tops chunkd); do has_same_files "$top"; done
 }

@@ -37,7 +37,9 @@ package enum Step: Equatable, Sendable {
     case adopt(isRequired: Bool)
     /// Gives overlayfs the layers of chunkd's own image and the sandbox image.
     case keepOnOverlayfs
-    /// Removes the images that overlayfs cannot unpack.
+    /// Makes chunkd the snapshotter of clients that name none, unless the namespace's label names another.
+    case labelNamespace
+    /// Follows the end of chunkd as the default: removes that label, and the images that overlayfs cannot unpack.
     case forget
     /// Removes all of chunksnap's snapshots.
     case purge
@@ -87,7 +89,8 @@ package enum Step: Equatable, Sendable {
         case .copyLayers: ("copy", "the layers that only overlayfs has, if the disk has no reflinks")
         case .adopt: ("adopt", "the images that only overlayfs has")
         case .keepOnOverlayfs: ("keep", "chunkd's image and the sandbox image on overlayfs")
-        case .forget: ("forget", "the images that overlayfs cannot unpack")
+        case .labelNamespace: ("label", "containerd's namespace k8s.io with chunkd, unless it names a snapshotter")
+        case .forget: ("forget", "the images that overlayfs cannot unpack, and chunkd's label on the namespace k8s.io")
         case .purge: ("remove", "chunksnap's snapshots")
         case .trustIndexers: ("update", "the CAs of indexers")
         case .shareSettings: ("update", "the agent's copy of the node's registry settings")

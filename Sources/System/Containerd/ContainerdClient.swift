@@ -6,10 +6,12 @@ internal import SwiftProtobuf
 package struct ContainerdClient: Sendable {
     /// For calls that have no method here.
     package private(set) var calls: RPCClient
+    private let namespace: String
 
     package init(socket: String, namespace: String = "k8s.io", timeout: Duration = .seconds(30)) {
         calls = RPCClient(socket: socket, timeout: TimeAmount(timeout))
         calls.metadata["containerd-namespace"] = namespace
+        self.namespace = namespace
     }
 
     private func call<Reply: Message>(
@@ -58,9 +60,28 @@ package struct ContainerdClient: Sendable {
         try await plugins().contains { $0.type == "io.containerd.snapshotter.v1" && $0.id == name && !$0.hasInitErr }
     }
 
-    package func namespaces() async throws -> [String] {
-        // A namespace begins like an image, with its name and labels.
-        try await call("namespaces.v1.Namespaces/List", as: WireImages.self).images.map(\.name)
+    // MARK: - Namespaces
+
+    /// The label of a namespace that names the snapshotter for clients that name none.
+    private static let defaultSnapshotterLabel = "containerd.io/defaults/snapshotter"
+
+    /// A namespace begins like an image, with its name and labels.
+    private func listNamespaces() async throws -> [WireImages.Image] {
+        try await call("namespaces.v1.Namespaces/List", as: WireImages.self).images
+    }
+
+    package func namespaces() async throws -> [String] { try await listNamespaces().map(\.name) }
+
+    /// Changes the namespace's default snapshotter, unless it is another than `old`. Nil stands for none. containerd
+    /// creates a missing namespace.
+    package func replaceDefaultSnapshotter(_ old: String?, with new: String?) async throws {
+        let key = Self.defaultSnapshotterLabel
+        guard try await listNamespaces().first(where: { $0.name == namespace })?.labels[key] == old else { return }
+        var update = WireNamespaceUpdate()
+        update.subject.name = namespace
+        update.subject.labels[key] = new
+        update.updateMask.paths = ["labels.\(key)"]
+        try await perform("namespaces.v1.Namespaces/Update", update)
     }
 
     // MARK: - Images and content

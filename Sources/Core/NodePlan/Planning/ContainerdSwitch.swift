@@ -43,7 +43,7 @@ enum ContainerdSwitch {
         if Recovery.resolveTrial(&draft) { return }
         if desired.usesSnapshotter || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
         if desired.usesSnapshotter, draft.runtime.health == .up { draft.add(.shareSettings) }
-        if draft.runtime.settings?.isDefault == true { draft.add(.keepOnOverlayfs) }
+        if draft.runtime.settings?.isDefault == true { draft.add(.labelNamespace, .keepOnOverlayfs) }
         if desired.isLeaving { return try giveBack(&draft, hasClass: desired.hasClass) }
         guard let settings = desiredSettings(draft) else {
             try giveBack(&draft, hasClass: false)
@@ -200,6 +200,7 @@ enum ContainerdSwitch {
         let isRequired = settings.isDefault && !isRepeated
         draft.add(.adopt(isRequired: isRequired))
         if isRequired { draft.add(.write(Paths.confirmed, text: "")) }
+        if settings.isDefault { draft.add(.labelNamespace) }
     }
 
     /// Of all that decides whether containerd accepts the settings.

@@ -191,6 +191,7 @@ final class HostMachine: Machine {
             return await adopt(isRequired: isRequired, isLastChance: isOnTrial || !mayDefer)
         case .reconcile: await reconcile()
         case .keepOnOverlayfs: await keepOnOverlayfs()
+        case .labelNamespace: if runtime.health == .up { await labelNamespace() }
         case .forget: if runtime.health == .up { try await forget() }
         case .purge: try await Snapshots(client: client).purge()
         case .trustIndexers: try trustIndexers()
@@ -370,7 +371,15 @@ final class HostMachine: Machine {
         } catch { log.sayOnce("chunkd's image or the sandbox image is not on overlayfs: \(error)") }
     }
 
+    /// Pods do not need the label, and the pod tries again in a minute.
+    private func labelNamespace() async {
+        await tolerating("cannot label containerd's namespace") {
+            try await client.replaceDefaultSnapshotter(nil, with: "chunkd")
+        }
+    }
+
     private func forget() async throws {
+        try await client.replaceDefaultSnapshotter("chunkd", with: nil)
         guard try await client.blobs().contains(where: { $0.labels[StoredImage.snapshotLabel + "chunkd"] != nil }),
             try await !client.forget().isEmpty
         else { return }
