@@ -231,9 +231,9 @@ LONG = [
     Job("kubernetes-cgroup-v2", 700, "cluster/kubernetes/test cgroup-v2", ROOT, downloads=True),
     Job("kubernetes-cgroup-v2-loop", 500, "cluster/kubernetes/test cgroup-v2-loop", ROOT, downloads=True),
     Job("kubernetes-losses", 500, "cluster/kubernetes/test losses", ROOT),
-    Job("installer-storage", 350,
-        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk gets_hard_links clones "
-        "awaits_copies heals_host", ROOT),
+    Job("installer-storage", 400,
+        f"Tests/Packaging/check-installer {PROGRAMS} 1.7 heals follows_containerd spares_small_disk lacks_room clones "
+        "keeps_linked_layers awaits_copies heals_host", ROOT),
     Job("kubernetes-buckets", 200, "cluster/kubernetes/test buckets", ROOT, downloads=True),
     Job("kubernetes-models", 400, "cluster/kubernetes/test models", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),

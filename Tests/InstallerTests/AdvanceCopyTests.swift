@@ -97,18 +97,31 @@ import Testing
     }
 
     @Test func aLayerWithoutAnAdvanceCopyKeepsItsLinkCounts() async throws {
-        await #expect(throws: InstallError.self) {
-            try await LayerCopy.copy(self.source, to: self.target, on: self.files, by: [])
-        }
-        try await LayerCopy.copy(source, to: target, on: files, by: [.copy, .link])
+        try await LayerCopy.copy(source, to: target, on: files, by: .copy)
         #expect([source, target].map(linkCounts) == [[2, 2, 1], [2, 2, 1]])
+    }
+
+    @Test func aCopyThatFailsLeavesTheLinkCountsUnchanged() async throws {
+        try files.makeDirectory(target + "/single")
+        await #expect(throws: InstallError.self) {
+            try await LayerCopy.copy(self.source, to: self.target, on: self.files, by: .copy)
+        }
+        #expect(linkCounts(source) == [2, 2, 1])
+    }
+
+    @Test(arguments: [(LayerCopy.Method.copy, false, false), (.copy, true, true), (.clone, false, true)])
+    func theMarginIsForEssentialImagesAndReflinks(method: LayerCopy.Method, isEssential: Bool, fits: Bool) {
+        let disk = DiskBudget(free: .init(bytes: 18e6), total: .init(bytes: 100e6), minFreePercent: 15)
+        var allowance = CopyAllowance(room: disk, method: method, isLastChance: true)
+        let reason = allowance.take(["a": .init(bytes: 1e6, inodes: 10)], isEssential: isEssential)
+        #expect((reason == nil) == fits)
     }
 
     @Test(arguments: [false, true]) func adoptionLeavesLongCopiesToThePod(isLastChance: Bool) {
         let size = DiskBudget.Amount(bytes: CopyAllowance.maxBytes)
         let disk = DiskBudget.Amount(bytes: 3 * size.bytes)
         var allowance = CopyAllowance(
-            room: DiskBudget(free: disk, total: disk, minFreePercent: 15), isLastChance: isLastChance)
+            room: DiskBudget(free: disk, total: disk, minFreePercent: 15), method: .copy, isLastChance: isLastChance)
         let granted: [Bool] = ["a", "b", "c"].map { allowance.take([$0: size]) == nil }
         #expect(granted == [true, isLastChance, false])
     }

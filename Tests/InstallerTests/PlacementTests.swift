@@ -60,6 +60,44 @@ import Testing
         #expect(try await node.run() == .done)
     }
 
+    /// Gives the node an image that only overlayfs has, and no room for its copy.
+    private func fillDisk(of node: ModelNode) {
+        node.hasUnadopted = true
+        var foundAfter: Int?
+        node.change = { [unowned node] in
+            guard foundAfter == node.restarts else { return }
+            $0.runtime.hasStrandedImages = true
+            if node.disk[node.paths.trial] != nil { $0.runtime.adoptionFailure = "no room" }
+        }
+        node.beforeStep = { [unowned node] step in
+            if case .copyLayers(_, isRequired: true) = step { return .stop }
+            guard case .adopt = step, foundAfter != node.restarts else { return nil }
+            foundAfter = node.restarts
+            return .planAgain
+        }
+    }
+
+    @Test(arguments: [false, true], [false, true])
+    func strandedImagesReturnTheNodeToOverlayfsUntilThereIsRoom(isOnTrial: Bool, hasContainers: Bool) async throws {
+        let node = try ModelNode(.kubeadm)
+        if isOnTrial {
+            node.afterStart = { [unowned node] in
+                node.afterStart = {}
+                node.hasContainers = hasContainers
+                self.fillDisk(of: node)
+            }
+        } else {
+            try await node.run()
+            node.hasContainers = hasContainers
+            fillDisk(of: node)
+        }
+        for _ in 0..<2 { #expect(try await node.run() == .finished(.incomplete) && node.restarts == 2) }
+        #expect(node.startsPods && node.settings?.isDefault != true && !node.isLabeled)
+        #expect(node.applied != nil || !hasContainers)
+        (node.change, node.beforeStep) = ({ _ in }, { _ in nil })
+        #expect(try await node.run() == .done && node.startsPods && node.settings?.isDefault == true)
+    }
+
     @Test func onlyTheFirstRunCopiesForLong() async throws {
         let node = try ModelNode(.kubeadm)
         var limits: [Int] = []
@@ -83,10 +121,9 @@ import Testing
     }
 
     @Test(arguments: [(170.0, 20.0, true), (170, 21, false), (100, 10, true), (100, 11, false)])
-    func directoriesOfLinksCrossNoThreshold(free: Double, needed: Double, fits: Bool) {
-        var budget = DiskBudget(
-            free: .init(bytes: free), total: .init(bytes: 1000), minFreePercent: 15, isForLinks: true)
-        let reason: String? = budget.take(["a": .init(bytes: needed)])
+    func theMarginEndsAtTheThreshold(free: Double, needed: Double, fits: Bool) {
+        var budget = DiskBudget(free: .init(bytes: free), total: .init(bytes: 1000), minFreePercent: 15)
+        let reason: String? = budget.take(["a": .init(bytes: needed)], usingMargin: true)
         #expect((reason == nil) == fits)
     }
 

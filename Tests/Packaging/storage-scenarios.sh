@@ -292,38 +292,97 @@ awaits_copies() {
     removes
 }
 
-# Pods of the class cannot use overlayfs, so without room, discarded layers get hard links.
-gets_hard_links() {
-    local before
+# mark_pulled NUMBER: gives an image the label of a pull.
+mark_pulled() {
+    ctr content label "$(ctr images ls "name==registry.test/preloaded-$1:1" | awk 'NR == 2 { print $3 }')" \
+        "containerd.io/distribution.source.registry.test=preloaded-$1" >/dev/null
+}
+lists() { [ "$(ctr images ls -q | sed -n 's|^registry.test/preloaded-\(.*\):1|\1|p' | xargs)" = "$1" ] || fail "$2"; }
+has_no_links() { [ -z "$(find "$work/disk/containerd" -path '*/fs/*' -type f -links +1)" ] || fail "$1: files have hard links"; }
+# Images without their layers do not fit while a container uses chunkd. Those of a registry are left to the kubelet, and the
+# others return the node to overlayfs, or are reported if chunkd is only a class.
+lacks_room() {
+    local class=(CONTAINERD_DEFAULT=false CONTAINERD_REGISTER=true) table=$cri.containerd
     power_off
     truncate -s 1G "$work/ext4"
     mkfs.ext4 -q "$work/ext4"
     mount -o loop "$work/ext4" "$work/disk/containerd"
     boot
     await is_plain
+    # containerd 2.1 does not migrate this setting from the table of 1.7.
+    [ "$version" = 1.7 ] || table='plugins."io.containerd.cri.v1.images"'
+    restart "[$table]" 'discard_unpacked_layers = true'
     import 1
-    discard
-    leave_free 18
-    mount_root overlayfs
-    before=$(link_counts overlayfs)
-    restart "[$cri.containerd]" 'discard_unpacked_layers = true'
-    installs CONTAINERD_DEFAULT=false CONTAINERD_REGISTER=true
-    said 'gets hard links'
-    await has_settled
     installs
     await has_settled
     mount_root chunkd
-    rm "$work/disk/containerd/ballast"
-    [ "$(link_counts chunkd | cut -d' ' -f1)" = "$(cut -d' ' -f1 <<<"$before")" ] || fail "the adopted image lacks files"
-    works 1 ext4
+    import 4
+    discard
+    mark_pulled 2
+    mark_pulled 3
+    ctr images label registry.test/preloaded-3:1 io.cri-containerd.pinned=pinned >/dev/null
+    leave_free 18
+    : >"$work/disk/starts"
+    installs
+    has_no_links "as the default"
+    said 'removed the records of 1 images.*less than 20% of the disk free'
+    said 'returns to overlayfs'
+    said 'stays on overlayfs'
+    await has_settled
+    installs
+    restarts 1 "without room"
+    if is_default || ! has_label ''; then fail "chunkd is still the default"; fi
+    lists '1 3 4' "not only the image of a registry was removed"
+    has_unpacked overlayfs 3 || fail "overlayfs lacks an image"
+    on test -e /run/root-chunkd/layer-5 || fail "the container has lost its files"
+
+    installs "${class[@]}"
+    await has_settled
     remove_root chunkd
-    remove_root overlayfs
+    mark_pulled 4
+    installs "${class[@]}"
+    has_no_links "as a class"
+    said 'pods of the runtime class cannot use some preloaded or pinned images'
+    lists '1 3 4' "an image was removed although no pod of the class runs"
+    mount_root chunkd
+    installs "${class[@]}"
+    lists '1 3' "the image of a registry stays although a pod of the class may need it"
+    remove_root chunkd
+
+    rm "$work/disk/containerd/ballast"
+    installs
+    await has_settled
+    works 2 "with room"
+    has_no_links "with room"
     removes
     configure
     power_off
     umount "$work/disk/containerd"
     boot
     await is_plain
+    : >"$work/disk/starts"
+}
+
+# Layers whose files are hard links to those of overlayfs stay usable, and their removal spares the originals.
+keeps_linked_layers() {
+    local adopted original
+    import 1
+    discard
+    installs
+    await has_settled
+    power_off
+    adopted=$(find "$work/disk/chunkd/gate/snapshots" -path '*/fs/bin/busybox')
+    original=$(find "$work"/disk/containerd/*overlayfs -path '*/fs/bin/busybox')
+    ln -f "$original" "$adopted"
+    touch -r "${original%/*}" "${adopted%/*}"
+    boots
+    installs
+    works 1 "linked layers"
+    leaves
+    on systemctl start chunkgate-remove
+    cmp "$original" /bin/busybox || fail "the removal has damaged a layer of overlayfs"
+    remove_image 1
+    is_unchanged "after the removal"
     : >"$work/disk/starts"
 }
 

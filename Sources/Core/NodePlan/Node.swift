@@ -67,6 +67,8 @@ package struct Node: Equatable, Sendable {
         package var runsPod = true
         /// Why the containers of this process cannot be created on chunksnap.
         package var adoptionFailure: String?
+        /// Whether this run has found images that chunksnap cannot get by a copy, an unpack or a pull.
+        package var hasStrandedImages = false
 
         package init() {}
 

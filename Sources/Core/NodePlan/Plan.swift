@@ -32,8 +32,8 @@ package enum Step: Equatable, Sendable {
     /// Starts to copy the layers that adoption needs, and waits this long. If it is required, the run ends here until all
     /// are copied.
     case copyLayers(seconds: Int, isRequired: Bool = false)
-    /// Reconciles, and gives chunksnap the layers of overlayfs. If it is required and chunksnap cannot serve, the node is
-    /// planned again.
+    /// Reconciles, and gives chunksnap the layers of overlayfs. If it is required and chunksnap cannot serve, or if
+    /// images are stranded, the node is planned again.
     case adopt(isRequired: Bool)
     /// Gives overlayfs the layers of chunkd's own image and the sandbox image.
     case keepOnOverlayfs

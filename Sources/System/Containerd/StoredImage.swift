@@ -107,6 +107,15 @@ extension ContainerdClient {
         ]
     }
 
+    /// The names of the images with these configs that the kubelet can pull again, by config. An image is left out if it was
+    /// not pulled from a registry, or is pinned, under any of its names.
+    package func replaceableImages(among configs: Set<String>) async throws -> [String: [String]] {
+        let pinned = Set(try await images().filter { $0.labels["io.cri-containerd.pinned"] == "pinned" }.map(\.name))
+        return Dictionary(grouping: try await storedImages().filter { configs.contains($0.config) }, by: \.config)
+            .filter { $0.value.allSatisfy { !$0.sources.isEmpty && !pinned.contains($0.name) } }
+            .mapValues { $0.map(\.name) }
+    }
+
     /// Removes the records of images that only chunksnap can serve, so that the kubelet pulls them again. Containers keep
     /// their files. It works without chunksnap too, and can be repeated.
     /// - Parameter isWanted: asked for each name. The kubelet finds an image by any of its names, so answer alike for all.

@@ -149,7 +149,17 @@ enum ContainerdSwitch {
         draft.remove(paths.rejected, Paths.due("containerd"))
         if !settings.isDefault { finishGivingBack(&draft) }
         guard needsAdoption(fitted, runtime), runs(with: fitted, runtime) else { return }
-        draft.add(.copyLayers(seconds: laterCopySeconds), .adopt(isRequired: false))
+        guard runtime.hasStrandedImages else {
+            return draft.add(.copyLayers(seconds: laterCopySeconds), .adopt(isRequired: false))
+        }
+        let cause = "their copies do not fit or fail, and containerd has discarded their layers"
+        guard fitted.isDefault else {
+            return draft.leaveIncomplete(
+                "pods of the runtime class cannot use some preloaded or pinned images: \(cause). Free some disk space")
+        }
+        // The next attempt waits for the advance copies.
+        draft.add(.say("containerd returns to overlayfs, which alone has some images: \(cause)"))
+        try giveBack(&draft, hasClass: settings.hasClass)
     }
 
     /// Without their layers, images that plain pods have pulled could not be used in the class.

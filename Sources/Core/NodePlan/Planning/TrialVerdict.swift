@@ -39,15 +39,19 @@ extension Recovery {
         let runtime = draft.runtime
         let hadSettings = runtime.settings == runtime.fitting(trial.wanted)
         let symptom = hadSettings ? runtime.config?.fingerprint ?? "unknown" : works ? "ignored" : "down"
-        if hadSettings && symptom == trial.config ?? symptom || earlier.starts(with: [trial.fingerprint, symptom]) {
+        // A full disk is not the fault of the settings.
+        let isCertain = hadSettings && symptom == trial.config ?? symptom && !runtime.hasStrandedImages
+        if isCertain || earlier.starts(with: [trial.fingerprint, symptom]) {
             draft.add(.recordRejection(fingerprint: trial.fingerprint))
             return true
         }
         let suspicion = "\(trial.fingerprint) \(symptom) \(trial.instance)"
         draft.add(
             works ? .write(draft.paths.rejected, text: suspicion + "\n") : .recordRejection(fingerprint: suspicion))
-        draft.add(
-            .say("another program may have restarted or reconfigured containerd: the settings will be tried again"))
+        let cause =
+            runtime.hasStrandedImages
+            ? "some images could not be copied" : "another program may have restarted or reconfigured containerd"
+        draft.add(.say("\(cause): the settings will be tried again"))
         return false
     }
 

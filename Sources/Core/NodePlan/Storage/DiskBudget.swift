@@ -12,38 +12,41 @@ package struct DiskBudget: Equatable, Sendable {
     /// The kubelet's default threshold, in percent.
     private static let minFreeInodes: Int = 5
 
-    /// Whether files become reflinks or hard links, so that their data takes no room.
-    package let isForLinks: Bool
-    private let keptPercent: Int
-    private var left: Amount
+    private let free: Amount
+    private let total: Amount
+    private let minFreePercent: Int
+    private var used = Amount()
     private var taken: Set<String> = []
 
     /// - Parameter total: has no inodes if the file system makes them on demand.
-    package init(free: Amount, total: Amount, minFreePercent: Int, isForLinks: Bool = false) {
-        self.isForLinks = isForLinks
-        // The kubelet's collection of images keeps a busy disk within the margin.
-        let margin: Int = isForLinks ? 0 : Self.margin
-        keptPercent = minFreePercent + margin
-        let keptInodes: Double = total.inodes * Double(Self.minFreeInodes + margin) / 100
-        left = Amount(
-            bytes: free.bytes - total.bytes * Double(keptPercent) / 100,
-            inodes: total.inodes == 0 ? .infinity : free.inodes - keptInodes)
-        // Beyond a threshold, links do not cause the pressure, and unpacking the images again would take far more.
-        if isForLinks, left.bytes < 0 { left.bytes = free.bytes / 10 }
-        if isForLinks, left.inodes < 0 { left.inodes = free.inodes / 10 }
+    package init(free: Amount, total: Amount, minFreePercent: Int) {
+        self.free = free
+        self.total = total
+        self.minFreePercent = minFreePercent
     }
 
     /// Takes room for all of these layers or for none. Each name counts once. Returns why they do not fit.
-    package mutating func take(_ layers: [String: Amount]) -> String? {
-        let new: [Amount] = layers.filter { !taken.contains($0.key) }.map(\.value)
+    /// - Parameter usingMargin: for small amounts that matter. The kubelet's collection of images keeps a busy disk within
+    ///   the margin. Beyond a threshold they do not cause the pressure, and get a tenth of what is free.
+    package mutating func take(_ layers: [String: Amount], usingMargin: Bool = false) -> String? {
+        let new = layers.filter { !taken.contains($0.key) }.values
         guard !new.isEmpty else { return nil }
-        let (bytes, inodes): (Double, Double) = (new.reduce(0) { $0 + $1.bytes }, new.reduce(0) { $0 + $1.inodes })
-        guard bytes <= left.bytes else {
-            let mebibytes = Int(exactly: (bytes / 1_048_576).rounded(.up)) ?? .max
-            return "a copy of \(mebibytes) MiB would leave less than \(keptPercent)% of the disk free"
+        let needed = Amount(bytes: new.reduce(0) { $0 + $1.bytes }, inodes: new.reduce(0) { $0 + $1.inodes })
+        let margin = usingMargin ? 0 : Self.margin
+        func fits(_ unit: KeyPath<Amount, Double>, above percent: Int) -> Bool {
+            let room = free[keyPath: unit] - total[keyPath: unit] * Double(percent + margin) / 100
+            let limit = usingMargin && room < 0 ? free[keyPath: unit] / 10 : room
+            return used[keyPath: unit] + needed[keyPath: unit] <= limit
         }
-        guard inodes <= left.inodes else { return "a copy would leave too few inodes free" }
-        left = Amount(bytes: left.bytes - bytes, inodes: left.inodes - inodes)
+        guard fits(\.bytes, above: minFreePercent) else {
+            let mebibytes = Int(exactly: (needed.bytes / 1_048_576).rounded(.up)) ?? .max
+            return "a copy of \(mebibytes) MiB would leave less than \(minFreePercent + margin)% of the disk free"
+        }
+        guard total.inodes == 0 || fits(\.inodes, above: Self.minFreeInodes) else {
+            return "a copy would leave too few inodes free"
+        }
+        used.bytes += needed.bytes
+        used.inodes += needed.inodes
         taken.formUnion(layers.keys)
         return nil
     }

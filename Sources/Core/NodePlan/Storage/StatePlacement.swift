@@ -2,7 +2,7 @@
 package struct NodeStorage: Equatable, Sendable {
     /// The state directory is missing or holds nothing, and is neither a link nor a mount point.
     package var isVacant: Bool = false
-    /// It is not on the mount of containerd's root, so hard links between them are impossible.
+    /// It is not on the mount of containerd's root, so layers can be neither cloned nor copied in advance.
     package var isApart: Bool = false
     /// containerd's root has a state directory already.
     package var hasStateInRoot: Bool = false

@@ -30,6 +30,8 @@ final class HostMachine: Machine {
     /// The images of this pod's containers, once containerd has shown them.
     private var ownImages: Set<String> = []
     private var adoptionFailure: (instance: String, reason: String)?
+    /// The instance of containerd in which this run has found stranded images.
+    private var strandedInstance: String?
     private let preparation: AdoptionPreparation
     private var keptImages: Set<String> = []
     private var shared: (config: ContainerdConfig?, until: Monotonic)?
@@ -62,6 +64,7 @@ final class HostMachine: Machine {
             }
             return true
         }
+        strandedInstance = nil
         let ending: Ending = try await converge(to: desired) { shortfall = $0.shortfall }
         // Containers on chunksnap have prevented the return to overlayfs, and the pod's own image may be among the refused.
         if desired.action == .settle, ending == .finished(.incomplete), adoptionFailure?.instance == runtime.instance {
@@ -135,6 +138,7 @@ final class HostMachine: Machine {
         runtime = try await runtimeObserver.observe(after: former, isOnTrial: isOnTrial)
         guard runtime.health == .up else { return }
         if adoptionFailure?.instance == runtime.instance { runtime.adoptionFailure = adoptionFailure?.reason }
+        runtime.hasStrandedImages = strandedInstance == runtime.instance
         if let podUID, ownImages.isEmpty {
             let own = try await client.containers().filter { $0.labels["io.kubernetes.pod.uid"] == podUID }
             ownImages = Set(own.map(\.image))
@@ -185,7 +189,7 @@ final class HostMachine: Machine {
         case .recordRejection(let fingerprint): recordRejection(fingerprint)
         case .copyLayers(let seconds, let isRequired): return try await copyLayers(seconds, isRequired: isRequired)
         case .adopt(let isRequired):
-            // A failed trial is a rejection, which is not retried.
+            // A failed trial costs two more restarts.
             let isOnTrial: Bool = isRequired && files.exists(desired.paths.trial)
             let mayDefer: Bool = desired.action == .settle || preparation.isUnfinished
             return await adopt(isRequired: isRequired, isLastChance: isOnTrial || !mayDefer)
@@ -315,17 +319,17 @@ final class HostMachine: Machine {
     private func adoption(from: String, to: String, isLastChance: Bool = true) -> Adoption {
         let ours: String = gateRoot
         let theirs: String = overlayfsRoot
-        return Adoption(client: client, files: files, from: from, to: to) { [files, desired] in
-            try files.budget(
-                at: to == "chunkd" ? ours : theirs, minFreePercent: desired.minFreePercent,
-                isForLinks: files.shareMount(ours, theirs))
-        } allowance: { [files, desired] in
+        return Adoption(client: client, files: files, from: from, to: to) { [files, minFree = desired.minFreePercent] in
+            guard files.shareMount(ours, theirs) else {
+                let room = try files.budget(at: to == "chunkd" ? ours : theirs, minFreePercent: minFree)
+                return CopyAllowance(room: room, method: .copyBetweenMounts, isLastChance: isLastChance)
+            }
             let hasReflinks: Bool? = tolerating("cannot test for reflinks", mayBeMissing: true) {
                 try LayerClone.hasReflinks(files.local(theirs))
             }
             return CopyAllowance(
-                room: try files.roomForCopies(at: theirs, minFreePercent: desired.minFreePercent),
-                isLastChance: isLastChance, hasReflinks: hasReflinks == true)
+                room: try files.roomForCopies(at: theirs, minFreePercent: minFree),
+                method: hasReflinks == true ? .clone : .copy, isLastChance: isLastChance)
         }
     }
 
@@ -341,10 +345,17 @@ final class HostMachine: Machine {
         do {
             if isRequired { try await repair.run(on: runtime, seconds: 60) } else { await reconcile() }
             let snapshots = Snapshots(client: ContainerdClient(socket: files.local(runtime.address)))
-            let failures = try await adoption.adoptAll(essential: essentialImages, log: log) {
+            var failures = try await adoption.adoptAll(essential: essentialImages, log: log) {
                 if isRequired { try await snapshots.awaitAnswer() }
             }
-            if let failure = failures.first(where: \.isEssential) { throw InstallError(failure.reason) }
+            if isLastChance {
+                let replaceable = try await replace(failures.filter(\.isStranded), isRequired: isRequired)
+                failures.removeAll { replaceable.contains($0.config) }
+                if failures.contains(where: \.isStranded) { strandedInstance = runtime.instance }
+            }
+            if let failure = failures.first(where: { $0.isEssential || $0.isStranded }) {
+                throw InstallError(failure.reason)
+            }
             if let failure = failures.first {
                 log.sayOnce("\(failures.count) images were not adopted, trying again in a minute: \(failure.reason)")
             }
@@ -352,11 +363,30 @@ final class HostMachine: Machine {
             let reason = "chunksnap could not adopt the node's images: \(error)"
             log.sayOnce(reason)
             // Once containers run on chunksnap, the agent must run, whatever happens to a single image.
-            guard isRequired else { return .next }
+            guard isRequired else {
+                let isNews = strandedInstance == runtime.instance && !runtime.hasStrandedImages
+                return isNews && !files.exists(desired.paths.trial) ? .planAgain : .next
+            }
             adoptionFailure = (runtime.instance, reason)
             return .planAgain
         }
         return .next
+    }
+
+    /// Has the kubelet pull stranded images again, since it pulls only what containerd does not list. A pod that waits for
+    /// one has its sandbox on chunksnap, so they stay until a container is there. Returns the configs that need nothing else.
+    /// - Parameter isRequired: whether a failure would return a node without such containers to overlayfs.
+    private func replace(_ stranded: [Adoption.Failure], isRequired: Bool) async throws -> Set<String> {
+        guard let cause = stranded.first?.cause else { return [] }
+        let isDue = try desired.isHostInstall || !files.overlays(in: desired.stateDirectory).isEmpty
+        guard isDue || !isRequired else { return [] }
+        let images = try await client.replaceableImages(among: Set(stranded.map(\.config)))
+            .filter { !$0.value.contains { ImageName.isAmong(essentialImages, $0) } }
+        if isDue, !images.isEmpty {
+            for name in images.values.joined() { try await client.removeImage(name) }
+            log.say("removed the records of \(images.count) images, which the kubelet will pull again: \(cause)")
+        }
+        return Set(images.keys)
     }
 
     /// containerd may start without chunkd one day, and this pod must then start to repair that.

@@ -9,8 +9,6 @@ struct Adoption: Sendable {
     let files: NodeFiles
     let from: String
     let to: String
-    /// The room for copies, for the inodes of reflinks, or for the directories of hard links.
-    let budget: @Sendable () throws -> DiskBudget
     let allowance: @Sendable () throws -> CopyAllowance
 
     /// The name of the lease, and the start of the names of temporary snapshots.
@@ -22,24 +20,22 @@ struct Adoption: Sendable {
     private static let maxPasses = 4
 
     struct Failure: Sendable {
+        let config: String
         let isEssential: Bool
-        let reason: String
+        /// Whether it has no copy, and containerd cannot unpack it either.
+        let isStranded: Bool
+        let cause: String
+
+        var reason: String { "the image with the config \(config): \(cause)" }
     }
 
-    private struct Shortage: Error, CustomStringConvertible { let description: String }
+    /// A layer's copy does not fit, or has failed.
+    private struct NoCopy: Error, CustomStringConvertible { let description: String }
 
     /// An image by its config, and its layers' snapshots, lowest first.
     private struct Chain: Sendable {
         let config: String
         let layers: [String]
-    }
-
-    private struct Needs {
-        let layers: [String: DiskBudget.Amount]
-        /// What copies take, unless `layers` says so.
-        var data: [String: DiskBudget.Amount] = [:]
-        /// Whether the amounts include an inode and a block for each file.
-        var coversClones: Bool = false
     }
 
     /// Adopts all images: first the essential ones, then those of existing containers. Returns what the last pass has left.
@@ -58,9 +54,10 @@ struct Adoption: Sendable {
 
     /// Why not all images can be adopted without disk pressure. It needs only the snapshotter that has them.
     func shortage() async throws -> String? {
-        var room: DiskBudget = try budget()
-        let needed = try await needs(of: Set(try await unadopted().flatMap(\.layers)), in: room)
-        return room.take(needed.layers)
+        var room = try allowance()
+        // The advance copies find that out.
+        guard room.method != .copy else { return nil }
+        return room.take(try await sizes(of: Set(try await unadopted().flatMap(\.layers))))
     }
 
     /// The layers that adoption has yet to bring, in its order. It needs only the snapshotter that has them.
@@ -104,32 +101,6 @@ struct Adoption: Sendable {
         chains.sorted { ranks[$0.config] ?? 2 < ranks[$1.config] ?? 2 }
     }
 
-    /// At least what each layer takes. Directories are measured only if a block for every file would not fit.
-    private func needs(of layers: Set<String>, in room: DiskBudget) async throws -> Needs {
-        let data: [String: DiskBudget.Amount] = try await sizes(of: layers)
-        guard room.isForLinks else { return Needs(layers: data) }
-        var needs: [String: DiskBudget.Amount] = data.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }
-        var trial: DiskBudget = room
-        guard trial.take(needs) != nil else { return Needs(layers: needs, data: data, coversClones: true) }
-        for layer in needs.keys {
-            let key: String = Self.key
-            let view: [WireMount]
-            do { view = try await client.prepare(key, parent: layer, in: from, isView: true) } catch {
-                // The layer keeps its estimate. It may just have been collected.
-                if (error as? RPCError)?.code != .notFound { ToleratedErrors.note("cannot measure a layer", error) }
-                continue
-            }
-            let size: DiskBudget.Amount? = tolerating("cannot measure a layer") {
-                let path: String = try Self.directories(view, option: "lowerdir=")[0]
-                return AdvanceCopies(files: files).has(path)
-                    ? DiskBudget.Amount() : try LayerCopy.sizeOfDirectories(files.local(path))
-            }
-            if let size { needs[layer] = size }
-            try await client.removeSnapshot(key, from: from)
-        }
-        return Needs(layers: needs, data: data)
-    }
-
     private func sizes(of layers: Set<String>) async throws -> [String: DiskBudget.Amount] {
         var sizes: [String: DiskBudget.Amount] = [:]
         for layer in layers {
@@ -156,17 +127,19 @@ struct Adoption: Sendable {
         let images: [StoredImage] = try await client.storedImages()
         let ranks: [String: Int] = try await ranks(of: images, essential: essential)
         let discarded = Set(images.filter { !$0.missingLayers.isEmpty }.map(\.config))
-        return try await adopt(Self.sorted(chains, by: ranks), discarded: discarded).map {
-            // A shortage does not pass. containerd unpacks such an image when a pod needs it, if it still has the layers.
-            let isEssential: Bool = $0.value is Shortage ? discarded.contains($0.key) : ranks[$0.key] == 0
-            return Failure(isEssential: isEssential, reason: "the image with the config \($0.key): \($0.value)")
+        return try await adopt(Self.sorted(chains, by: ranks)) { ranks[$0] == 0 }.map { config, error in
+            // containerd unpacks an image without a copy when a pod needs it, if it still has the layers.
+            Failure(
+                config: config, isEssential: !(error is NoCopy) && ranks[config] == 0,
+                isStranded: error is NoCopy && discarded.contains(config), cause: "\(error)")
         }
     }
 
+    /// Adopts essential images.
     func adopt(_ images: [StoredImage]) async throws {
         let chains = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[from] })
         guard !chains.isEmpty else { return }
-        if let error = try await adopt(chains, discarded: Set(chains.map(\.config))).values.first { throw error }
+        if let error = try await adopt(chains, isEssential: { _ in true }).values.first { throw error }
     }
 
     /// - Parameter tops: the top snapshot of each config.
@@ -181,8 +154,8 @@ struct Adoption: Sendable {
     }
 
     /// Returns the errors by config.
-    /// - Parameter discarded: the configs of the images that containerd cannot unpack itself.
-    private func adopt(_ chains: [Chain], discarded: Set<String>) async throws -> [String: any Error] {
+    /// - Parameter isEssential: asked for each config.
+    private func adopt(_ chains: [Chain], isEssential: (String) -> Bool) async throws -> [String: any Error] {
         // What an interrupted installer has left. That of an earlier release used no lease.
         try await client.removeLease(Self.prefix)
         var present: Set<String> = []
@@ -194,23 +167,16 @@ struct Adoption: Sendable {
                 if snapshotter == to, snapshot.kind == .committed { present.insert(snapshot.name) }
             }
         }
-        var refused: [String: any Error] = [:]
-        var room: DiskBudget = try budget()
-        let needed = try await needs(of: Set(chains.flatMap(\.layers)).subtracting(present), in: room)
-        for chain in chains {
-            let sizes: [String: DiskBudget.Amount] = chain.layers.reduce(into: [:]) { $0[$1] = needed.layers[$1] }
-            if let reason: String = room.take(sizes) { refused[chain.config] = Shortage(description: reason) }
-        }
-        let fitting: [Chain] = chains.filter { refused[$0.config] == nil }
-        guard !fitting.isEmpty else { return refused }
+        let sizes = try await sizes(of: Set(chains.flatMap(\.layers)).subtracting(present))
         let leased = Adoption(
             client: try await client.lease(Self.prefix, seconds: 3600), files: files, from: from, to: to,
-            budget: budget,
             allowance: allowance)
-        let layers = Layers(leased, present: present, needs: needed, allowance: try allowance(), discarded: discarded)
+        let layers = Layers(
+            leased, present: present, sizes: sizes, allowance: try allowance(),
+            essential: Set(chains.map(\.config).filter(isEssential)))
         let errors = await withTaskGroup(of: [String: any Error].self) { group in
             var errors: [String: any Error] = [:]
-            for (index, chain) in fitting.enumerated() {
+            for (index, chain) in chains.enumerated() {
                 if index >= Self.width { errors.merge(await group.next() ?? [:]) { $1 } }
                 group.addTask {
                     do { try await leased.adopt(chain, layers) } catch { return [chain.config: error] }
@@ -220,7 +186,7 @@ struct Adoption: Sendable {
             return await group.reduce(into: errors) { $0.merge($1) { $1 } }
         }
         try await client.removeLease(Self.prefix, collecting: true)
-        return errors.merging(refused) { $1 }
+        return errors
     }
 
     static var key: String { "\(prefix)-\(UInt64.random(in: 0...UInt64.max))" }
@@ -245,12 +211,14 @@ struct Adoption: Sendable {
         try await client.label(chain.config, StoredImage.snapshotLabel + to, top)
     }
 
-    private func copy(_ layer: String, above parent: String, from source: String, by methods: Set<LayerCopy.Method>)
+    private func copy(_ layer: String, above parent: String, from source: String, by method: LayerCopy.Method)
         async throws
     {
         let key = Self.key
         let target = try Self.directories(try await client.prepare(key, parent: parent, in: to), option: "upperdir=")[0]
-        try await LayerCopy.copy(source, to: target, on: files, by: methods)
+        do { try await LayerCopy.copy(source, to: target, on: files, by: method) } catch {
+            throw NoCopy(description: "\(error)")
+        }
         // containerd may have unpacked it meanwhile, for a container.
         do { try await client.commit(key, as: layer, in: to) } catch let error as RPCError
             where error.code == .alreadyExists
@@ -271,37 +239,33 @@ struct Adoption: Sendable {
     private actor Layers {
         private let adoption: Adoption
         private let present: Set<String>
-        private let needs: Needs
-        private let discarded: Set<String>
+        private let sizes: [String: DiskBudget.Amount]
+        /// The configs of the essential images.
+        private let essential: Set<String>
         private var allowance: CopyAllowance
-        private var methods: [String: Set<LayerCopy.Method>] = [:]
+        private var admitted: Set<String> = []
         private var copies: [String: Task<Void, any Error>] = [:]
 
-        init(_ adoption: Adoption, present: Set<String>, needs: Needs, allowance: CopyAllowance, discarded: Set<String>)
-        {
+        init(
+            _ adoption: Adoption, present: Set<String>, sizes: [String: DiskBudget.Amount], allowance: CopyAllowance,
+            essential: Set<String>
+        ) {
             self.adoption = adoption
             self.present = present
-            self.needs = needs
+            self.sizes = sizes
             self.allowance = allowance
-            self.discarded = discarded
+            self.essential = essential
         }
 
-        /// Decides how its layers get their files. Hard links are only for an image whose containers could not start otherwise.
+        /// Takes room for the layers that have no copy yet, or throws.
         func admit(_ chain: Chain, from sources: [String]) throws {
             let advance = AdvanceCopies(files: adoption.files)
-            let new: [(String, String)] = zip(chain.layers, sources).filter { methods[$0.0] == nil }
-            let missing: [String: DiskBudget.Amount] = new.filter { !advance.has($0.1) }
-                .reduce(into: [:]) { $0[$1.0] = needs.data[$1.0] }
-            var allowed: Set<LayerCopy.Method> =
-                allowance.isLastChance && discarded.contains(chain.config) ? [.link] : []
-            if needs.coversClones, allowance.hasReflinks {
-                allowed.insert(.clone)
-            } else if let reason: String = allowance.take(missing) {
-                if allowed.isEmpty { throw Shortage(description: reason) }
-            } else {
-                allowed.insert(.copy)
+            let missing = zip(chain.layers, sources).filter { !admitted.contains($0) && !advance.has($1) }.map(\.0)
+            let needed = sizes.filter { missing.contains($0.key) }
+            if let reason = allowance.take(needed, isEssential: essential.contains(chain.config)) {
+                throw NoCopy(description: reason)
             }
-            for (layer, _) in new { methods[layer] = allowed }
+            admitted.formUnion(chain.layers)
         }
 
         func wasPresent(_ layer: String) -> Bool { present.contains(layer) }
@@ -310,8 +274,8 @@ struct Adoption: Sendable {
             guard !present.contains(layer) else { return }
             let copy =
                 copies[layer]
-                ?? Task { [adoption, allowed = methods[layer] ?? []] in
-                    try await adoption.copy(layer, above: parent, from: source, by: allowed)
+                ?? Task { [adoption, method = allowance.method] in
+                    try await adoption.copy(layer, above: parent, from: source, by: method)
                 }
             copies[layer] = copy
             try await copy.value

@@ -1,27 +1,34 @@
 internal import NodePlan
 
-/// What one pass of an adoption may copy itself, of the layers that have neither reflinks nor an advance copy.
+/// What one pass of an adoption may copy or clone itself, of the layers that have no advance copy.
 struct CopyAllowance: Sendable {
     /// The kubelet or the agent may be waiting for the pass.
     static let maxBytes: Double = 512 * 1_048_576
 
-    /// Whether neither advance copies nor a return to overlayfs follow for an image that is refused.
-    let isLastChance: Bool
-    let hasReflinks: Bool
+    let method: LayerCopy.Method
+    /// Whether no advance copy follows for an image that is refused.
+    private let isLastChance: Bool
     private var room: DiskBudget
     private var bytes: Double = 0
 
-    init(room: DiskBudget, isLastChance: Bool, hasReflinks: Bool = false) {
+    init(room: DiskBudget, method: LayerCopy.Method, isLastChance: Bool) {
         self.room = room
+        self.method = method
         self.isLastChance = isLastChance
-        self.hasReflinks = hasReflinks
     }
 
-    /// Grants all of these layers, or returns why it grants none.
-    mutating func take(_ layers: [String: DiskBudget.Amount]) -> String? {
-        let total: Double = layers.reduce(bytes) { $0 + $1.value.bytes }
-        guard isLastChance || total <= Self.maxBytes else { return "chunkd's pod has yet to copy its layers" }
-        if let reason: String = room.take(layers) { return reason }
+    /// Grants all of the layers of these sizes, or returns why it grants none.
+    /// - Parameter isEssential: whether chunkd's pod needs them.
+    mutating func take(_ layers: [String: DiskBudget.Amount], isEssential: Bool = false) -> String? {
+        if method == .clone {
+            // A reflink takes an inode, and at most a block.
+            return room.take(layers.mapValues { .init(bytes: $0.inodes * 4096, inodes: $0.inodes) }, usingMargin: true)
+        }
+        let total = layers.reduce(bytes) { $0 + $1.value.bytes }
+        guard isLastChance || method == .copyBetweenMounts || total <= Self.maxBytes else {
+            return "chunkd's pod has yet to copy its layers"
+        }
+        if let reason = room.take(layers, usingMargin: isEssential) { return reason }
         bytes = total
         return nil
     }

@@ -3,23 +3,15 @@ internal import LinuxSystem
 
 /// Fills an empty directory with reflinks of a layer's files. They share its data, and leave its link counts unchanged.
 enum LayerClone {
-    /// The paths are the node's. If the result is false, the directory is still empty.
-    static func fill(_ target: String, from source: String, on files: NodeFiles) throws -> Bool {
-        guard files.shareMount(source, target), try hasReflinks(files.local(target)) else { return false }
+    /// The paths are the node's, on one mount that has reflinks.
+    static func fill(_ target: String, from source: String, on files: NodeFiles) throws {
         let directory: File = try Directory.open(files.local(target))
         let kind: FileSystemKind = try directory.fileSystem()
-        do {
-            // With -a alone, cp ignores the loss of an attribute, such as the mark of an opaque directory.
-            let command: [String] = ["cp", "-a", "--preserve=xattr", "--reflink=always", source + "/.", target]
-            _ = try files.run(command, seconds: 1800).result(of: "cp")
-        } catch {
-            ToleratedErrors.note("cannot clone a layer", error)
-            try files.empty(target)
-            return false
-        }
+        // With -a alone, cp ignores the loss of an attribute, such as the mark of an opaque directory.
+        let command = ["cp", "-a", "--preserve=xattr", "--reflink=always", source + "/.", target]
+        _ = try files.run(command, seconds: 1800).result(of: "cp")
         // xfs has one ordered log, and cp changes this directory last. That spares the wait for what pods have written.
         if kind == .xfs { try directory.sync() } else { try directory.syncFileSystem() }
-        return true
     }
 
     /// xfs can be formatted without them, and cp would then try every file.

@@ -8,7 +8,7 @@ extension NodeFiles {
         root + (sequence(first: resolved(path), next: \.parentDirectory).first { $0 == "/" || exists($0) } ?? "/")
     }
 
-    /// Whether a hard link is possible: it crosses neither a bind mount nor a btrfs subvolume.
+    /// Whether files can be renamed from one to the other, which crosses neither a bind mount nor a btrfs subvolume.
     func shareMount(_ first: String, _ second: String) -> Bool {
         func mount(_ path: String) throws -> String {
             let file = try File(naming: nearest(path))
@@ -21,18 +21,18 @@ extension NodeFiles {
         return tolerating("cannot compare two mounts") { try mount(first) == mount(second) } ?? false
     }
 
-    func budget(at path: String, minFreePercent: Int, isForLinks: Bool) throws -> DiskBudget {
+    func budget(at path: String, minFreePercent: Int) throws -> DiskBudget {
         var disk = statvfs()
         try retrying("statvfs", path) { statvfs(nearest(path), &disk) }
         return DiskBudget(
             free: .init(bytes: Double(disk.f_bavail) * Double(disk.f_frsize), inodes: Double(disk.f_ffree)),
             total: .init(bytes: Double(disk.f_blocks) * Double(disk.f_frsize), inodes: Double(disk.f_files)),
-            minFreePercent: minFreePercent, isForLinks: isForLinks)
+            minFreePercent: minFreePercent)
     }
 
     /// On containerd's disk, the kubelet's default threshold of 15% applies even with a lower `quota.minFree`.
     func roomForCopies(at path: String, minFreePercent: Int) throws -> DiskBudget {
-        try budget(at: path, minFreePercent: max(minFreePercent, 15), isForLinks: false)
+        try budget(at: path, minFreePercent: max(minFreePercent, 15))
     }
 
     /// The lines of the node's mount table for overlays that have directories in this one.
