@@ -345,10 +345,10 @@ let package = Package(
         ours(
             "ControlTool",
             [
-                "Buckets", "CLinux", "CWebPage", "ChunkCore", "Concurrency", "Containerd", "ControlAPI", "HTTPServing",
-                "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "MirrorPort",
-                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "ReadInterception", "RegistryClient",
-                "Settings", "TOMLReading", "Zstandard", argumentParser, nioCore,
+                "Buckets", "CLinux", "CWebPage", "ChartPrograms", "ChunkCore", "Concurrency", "Containerd",
+                "ControlAPI", "HTTPServing", "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex",
+                "LinuxSystem", "MirrorPort", "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "ReadInterception",
+                "RegistryClient", "Settings", "TOMLReading", "Zstandard", argumentParser, nioCore,
             ], exclude: ["UI/Page"]),
         ours(
             "ClusterSimulator",

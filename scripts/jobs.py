@@ -159,7 +159,7 @@ TEST = [
 
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
-KUBERNETES |= {"neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "proof": 400, "relabeled": 300}
+KUBERNETES |= {"neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "proof": 480, "relabeled": 300}
 KUBERNETES |= {"mirror-kubeadm": 400, "mirror-clouds": 600, "mirror-distributions": 600, "workflow": 300}
 
 LONG = [

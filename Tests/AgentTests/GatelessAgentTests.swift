@@ -41,9 +41,10 @@ import Testing
             #expect(explained?.code == .unsupported && retained?.code == .unsupported)
             #expect(explained?.message == "this command is not available on a mirror-only node (mirror.only)")
             #expect(try await agent.service.doctor().checks.contains { $0.found.contains("cluster.tagFallback") })
-            for _ in 0..<2 {
+            // The second is the registry of `helm test`.
+            for host in ["b.example", "127.0.0.1:4716", "b.example", "127.0.0.1:4716"] {
                 agent.metrics.observe(
-                    .exchange(host: "b.example", operation: .manifest, result: "status_5xx", bytes: 0, elapsed: .zero))
+                    .exchange(host: host, operation: .manifest, result: "status_5xx", bytes: 0, elapsed: .zero))
             }
             #expect(try await agent.service.stat().registryOutages?.map(\.host) == ["b.example"])
             for (result, warnings) in [("certificate", 1), ("unauthorized", 0)] {

@@ -5,9 +5,6 @@ import OCISpec
 /// `agent-start`: starts chunkd with the settings that are known only in the pod. The chart sets a variable only if
 /// the values leave its setting to this program.
 struct AgentStart {
-    /// The installer's copies of the node's settings.
-    private static let nodeDirectory: String = "/etc/chunkd/node"
-
     let pod: PodEnvironment
 
     /// Replaces this process. Returns only by an error.
@@ -26,7 +23,7 @@ struct AgentStart {
 
     /// The variables to add.
     func variables() throws(ProgramError) -> [String: String] {
-        var added = nodeVariables()
+        var added = pod.nodeVariables()
         let services = [
             "SEED_SERVICE": "CHUNKD_CLUSTER_SEEDS", "ISSUER_SERVICE": "CHUNKD_ISSUER_ADDRESS",
             "INDEXER_SERVICE": "CHUNKD_INDEXER_ADDRESS",
@@ -51,27 +48,10 @@ struct AgentStart {
         return added
     }
 
-    /// The node's CAs and proxy, unless the pod has its own.
-    private func nodeVariables() -> [String: String] {
-        var added: [String: String] = [:]
-        let bundle = Self.nodeDirectory + "/ca-certificates.crt"
-        if pod["SSL_CERT_FILE"] == "/etc/ssl/certs/ca-certificates.crt", pod.text(of: bundle) != nil {
-            added["SSL_CERT_FILE"] = bundle
-        }
-        let proxies = ["http_proxy", "https_proxy"]
-        guard !pod.variables.keys.contains(where: { proxies.contains($0.lowercased()) }) else { return added }
-        for line in pod.text(of: Self.nodeDirectory + "/proxy")?.split(separator: "\n") ?? [] {
-            let name = String(line.prefix { $0 != "=" })
-            if (proxies + ["no_proxy"]).contains(name.lowercased()) {
-                added[name] = String(line.dropFirst(name.count + 1))
-            }
-        }
-        return added
-    }
-
     /// The sandbox image must never depend on the agent, whose own pod needs it.
     private func unpacked() -> String? {
-        guard let listed = pod["UNPACKED"], let image = pod.text(of: Self.nodeDirectory + "/sandbox-image") else {
+        guard let listed = pod["UNPACKED"], let image = pod.text(of: PodEnvironment.nodeDirectory + "/sandbox-image")
+        else {
             return nil
         }
         let first = image.prefix { $0 != "/" }

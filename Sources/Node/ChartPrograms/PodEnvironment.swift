@@ -15,6 +15,8 @@ struct ProgramError: Error, CustomStringConvertible {
 
 /// The variables and files that the chart gives a container. File access blocks.
 package struct PodEnvironment: Sendable {
+    /// The installer's copies of the node's settings, as the container `agent` sees them.
+    package static let nodeDirectory: String = "/etc/chunkd/node"
     /// The container `labels` writes the node's zone here.
     static let zoneFile: String = "/run/zone/zone"
     /// The container `labels` of a mirror-only node writes the label here that selects the node as a holder too.
@@ -68,6 +70,31 @@ package struct PodEnvironment: Sendable {
         try Directory.replaceFile(root + path, Array(text.utf8), mode: 0o644)
     }
 
+    /// The variables for the node's CAs and proxy, unless the pod has its own.
+    /// - Parameter directory: where this container sees the installer's copies of the node's settings.
+    package func nodeVariables(in directory: String = PodEnvironment.nodeDirectory) -> [String: String] {
+        var added: [String: String] = [:]
+        let bundle = directory + "/ca-certificates.crt"
+        if self["SSL_CERT_FILE"] == "/etc/ssl/certs/ca-certificates.crt", text(of: bundle) != nil {
+            added["SSL_CERT_FILE"] = bundle
+        }
+        let proxies = ["http_proxy", "https_proxy"]
+        guard !variables.keys.contains(where: { proxies.contains($0.lowercased()) }) else { return added }
+        for line in text(of: directory + "/proxy")?.split(separator: "\n") ?? [] {
+            let name = String(line.prefix { $0 != "=" })
+            if (proxies + ["no_proxy"]).contains(name.lowercased()) {
+                added[name] = String(line.dropFirst(name.count + 1))
+            }
+        }
+        return added
+    }
+
+    /// Whether this is a container of the pod that the chart runs on each node.
+    package var isOnNode: Bool { Directory.exists(root + Self.sharedDirectory) }
+
+    /// The node's path of `nodeDirectory`, in the containers that mount the node's root at `/host` instead.
+    package var nodeDirectoryOnHost: String? { self["HOST_DIR"].map { $0 + "/node" } }
+
     // MARK: - For the agent
 
     /// Whether the node's systemd runs this agent in place of a pod.
@@ -89,7 +116,7 @@ package struct PodEnvironment: Sendable {
 
     /// Nil outside the chart's pod. Its file is in memory, so an event loop may ask.
     package var installation: InstallerStatus? {
-        guard Directory.exists(root + Self.sharedDirectory) else { return nil }
+        guard isOnNode else { return nil }
         return InstallerStatus(text(of: Self.sharedDirectory + "/outcome"))
     }
 

@@ -49,6 +49,8 @@ package struct RegistryConfiguration: Sendable {
         case configured
         /// Only this file, in the form of `loginFiles`.
         case file(String)
+        /// Only this content of such a file, which was read from standard input.
+        case standardInput([UInt8])
         /// Only this credential, and only for this registry; nil for no credential at all. Client certificates are
         /// credentials too, so they are not used.
         case given(RegistryCredential?, registry: String)

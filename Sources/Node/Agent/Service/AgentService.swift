@@ -196,7 +196,7 @@ package final class AgentService: ControlService {
     package func survey(_ request: ClusterRequest) async throws -> ClusterReply {
         async let missing: [String: String] = services.missingAgents()
         var reply: ClusterReply = try await answering { try await clusterStatus.survey(request) }
-        reply.registryOutages = node.metrics.registryOutages
+        reply.registryOutages = node.metrics.reportedOutages
         return reply.adding(missingAgents: await missing)
     }
     package func residency() async throws -> ResidencyReply {

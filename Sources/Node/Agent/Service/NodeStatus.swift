@@ -133,7 +133,7 @@ final class NodeStatus: Sendable {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
         reply.downloads = images.downloads.all
-        (reply.recentPulls, reply.registryOutages) = (metrics.pulls.all, metrics.registryOutages)
+        (reply.recentPulls, reply.registryOutages) = (metrics.pulls.all, metrics.reportedOutages)
         reply.problems = stat.derivedProblems + more + problems(preheat)
         return reply
     }
@@ -194,5 +194,13 @@ final class NodeStatus: Sendable {
         if let tainted = counters[.taintedImages] { reply.integrity.integrityGap = tainted > 0 }
         reply.integrity.mismatches = max(reply.integrity.mismatches, value(.fillMismatches))
         reply.integrity.verifyFailures = value(.verifyFailures)
+    }
+}
+
+extension AgentMetrics {
+    /// The registries that are down, without that of `helm test`, which ends with the test. Nil if there are none.
+    var reportedOutages: [RegistryOutage]? {
+        let outages = (registryOutages ?? []).filter { $0.host != TestImage.registry }
+        return outages.isEmpty ? nil : outages
     }
 }

@@ -86,7 +86,7 @@ struct PullProof {
         guard agents.contains(where: { $0.isMirrorOnly && $0.report.servedBlobs > 0 }) else {
             throw ProgramError(
                 "\(found), and no other pull has reached a mirror. Either mirror the registry "
-                    + "\(TestImage.host):\(TestImage.port) too, or pull a new image from a mirrored registry and run the "
+                    + "\(TestImage.registry) too, or pull a new image from a mirrored registry and run the "
                     + "test again: kubectl run pull --rm --attach --restart=Never --image=IMAGE")
         }
         say("skipped: \(agent.node) does not mirror the test's registry; other pulls have reached a mirror")

@@ -22,7 +22,8 @@ package struct TestImage: Sendable {
     static let port: Int = 4716
     static let name: String = "chunkd-test"
     /// It exists only while a pod of the test runs on the node.
-    package static let repository: String = "\(host):\(port)/\(name)"
+    package static let registry: String = "\(host):\(port)"
+    package static let repository: String = "\(registry)/\(name)"
     /// Above 64 KiB, so that the layer is shared as large ones are.
     static let fileBytes: Int = 128 << 10
 

@@ -2,6 +2,7 @@ import ChunkCore
 import FoundationEssentials
 import Glibc
 import LinuxSystem
+import OCISpec
 
 /// A credential and its place.
 struct Login: Sendable, Hashable {
@@ -33,6 +34,10 @@ struct CredentialStore: Sendable {
         if let given = given(for: key) { return given.login }
         if case .file(let path) = configuration.credentials {
             return try Self.login(in: [path], key, repository, configuration)
+        }
+        if case .standardInput(let bytes) = configuration.credentials {
+            let config = try DockerConfig.parse(bytes, from: "standard input")
+            return try config.login(for: key, repository: repository, configuration)
         }
         let host = configuration.entry(key)
         if let file = host?.passwordFile, let found = try Self.login(file, key) { return found }
@@ -117,5 +122,19 @@ struct CredentialStore: Sendable {
         paths += configuration.loginFiles
         if case .file(let path) = configuration.credentials { paths.append(path) }
         return paths.map { FileStamp(path: $0) }
+    }
+}
+
+extension RegistryConfiguration {
+    /// The passwords for an image's repository: the configured one, then those of the kubelet's plugins. Tokens are left
+    /// out, since only a password can be passed through chunkd's mirror.
+    package func passwords(for image: Reference) async throws(RegistryError) -> [RegistryCredential] {
+        let store = CredentialStore(configuration: self)
+        let configured = try await onOwnThread { () -> Result<Login?, RegistryError> in
+            Result { () throws(RegistryError) in try store.login(for: image.registry, repository: image.repository) }
+        }.get()
+        let provided = actsForNode ? await providers?.credentials(for: image.name) : nil
+        let all = (configured.map { [$0.credential] } ?? []) + (provided ?? [])
+        return all.filter { if case .password = $0 { true } else { false } }
     }
 }

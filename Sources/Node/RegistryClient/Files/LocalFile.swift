@@ -5,7 +5,7 @@ import PEMText
 /// Small local files, and a thread for calls that block.
 package enum LocalFile {
     /// Limit of a credentials file in bytes.
-    static let maxSize = 1 << 20
+    package static let maxSize = 1 << 20
 
     /// The path, if there is a file that this user may read.
     static func existing(_ path: String) -> String? { failure(path, R_OK) == nil ? path : nil }

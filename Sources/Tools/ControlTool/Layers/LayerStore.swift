@@ -1,3 +1,4 @@
+import ChartPrograms
 import ChunkCore
 import Containerd
 import OCISpec
@@ -11,6 +12,8 @@ struct LayerStore: Sendable {
         let names: [String]
 
         var name: String { names.first { Digest($0) == nil } ?? target.short }
+
+        var isOfHelmTest: Bool { names.contains { $0.hasPrefix(TestImage.repository + "@") } }
 
         func isSelected(by selector: ImageSelector) -> Bool {
             names.contains { selector.matches(name: $0, target: target) }
@@ -27,13 +30,13 @@ struct LayerStore: Sendable {
 
     let containerd: ContainerdClient
 
-    /// Without selectors, all images.
+    /// Without selectors, all images except those of `helm test`, whose registry ends with the test.
     func images(_ selectors: [ImageSelector]?) async throws -> [Image] {
         let all = Dictionary(grouping: try await containerd.images(), by: \.target.digest).compactMap {
             target, records in
             Digest(target).map { Image(target: $0, names: records.map(\.name).sorted()) }
         }
-        return all.filter { selectors?.contains(where: $0.isSelected) ?? true }.sorted { $0.name < $1.name }
+        return all.filter { selectors?.contains(where: $0.isSelected) ?? !$0.isOfHelmTest }.sorted { $0.name < $1.name }
     }
 
     /// Downloads what the images lack, and returns one message for each image that stays incomplete.

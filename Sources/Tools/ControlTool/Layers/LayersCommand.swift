@@ -28,6 +28,7 @@ struct FetchLayersCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl layers fetch registry.example/app:1
               chunkctl layers fetch --all
+              chunkctl layers fetch --all --authfile - <config.json
 
             A lazy pull leaves containerd without the layers that ctr images export, ctr images push and scanners read.
             They come through the mirror if it is on, or else from the registry. containerd removes them with their
@@ -37,7 +38,7 @@ struct FetchLayersCommand: AsyncParsableCommand {
     @Argument(help: ArgumentHelp("An image of containerd, by name or ID. Without a tag, all tags.", valueName: "image"))
     var names: [String] = []
 
-    @Flag(help: "All images in the namespace.")
+    @Flag(help: "All images in the namespace, except those of helm test.")
     var all = false
 
     @OptionGroup var containerd: ContainerdOptions
@@ -62,7 +63,7 @@ struct FetchLayersCommand: AsyncParsableCommand {
                 "notFound", "containerd has no image \(selector.text) in the namespace \(containerd.namespace)",
                 hint: "ctr namespaces list shows the values for --namespace")
         }
-        let origins = try LayerOrigins(try connection.settings(), registry, for: images)
+        let origins = try LayerOrigins(try connection.registrySettings(), registry, for: images)
         let failures = try await Interrupts.cancelling(
             Task { try await store.complete(images, from: origins) { Console.note($0) } })
         for failure in failures { Console.note("chunkctl: \(failure)") }

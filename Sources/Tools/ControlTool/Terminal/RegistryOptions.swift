@@ -1,4 +1,5 @@
 import ArgumentParser
+import ChartPrograms
 import ChunkCore
 import Glibc
 import LinuxSystem
@@ -18,16 +19,22 @@ package struct RegistryOptions: ParsableArguments {
 
     @Option(
         help: ArgumentHelp(
-            "Credentials file in the format of docker, podman and skopeo; no other credentials are used.",
+            "Credentials file in the format of docker, podman and skopeo, or - for standard input; no other "
+                + "credentials are used.",
             valueName: "path"),
         completion: .file())
     var authfile: String?
+
+    /// Standard input can be read only once, and a command may need several clients.
+    private static let standardInput: Result<[UInt8], SystemError> = Result { () throws(SystemError) in
+        try File(owning: try retrying("dup") { dup(STDIN_FILENO) }).readToEnd(limit: LocalFile.maxSize)
+    }
 
     package func validate() throws {
         if plainHTTP, insecure {
             throw ValidationError("--plain-http has no certificates to verify: omit --insecure")
         }
-        if let authfile, access(authfile, R_OK) != 0 {
+        if let authfile, authfile != "-", access(authfile, R_OK) != 0 {
             throw ValidationError("--authfile \(authfile): \(String(cString: strerror(errno)))")
         }
     }
@@ -35,7 +42,7 @@ package struct RegistryOptions: ParsableArguments {
     /// A client with the registries of the configuration, and with the user's own logins if the configuration has none.
     /// `images` are arguments of the command line; those that are not references are ignored.
     package func client(_ connection: ConnectionOptions, for images: String...) throws -> RegistryClient {
-        Self.client(try configuration(try connection.settings(), for: images))
+        Self.client(try configuration(try connection.registrySettings(), for: images))
     }
 
     func configuration(_ settings: AgentSettings, for images: [String]) throws -> RegistryConfiguration {
@@ -44,7 +51,10 @@ package struct RegistryOptions: ParsableArguments {
             configuration.loginFiles = Self.loginFiles(Environment.all, user: getuid())
         }
         configuration.useHub(environment: Environment.all)
-        if let authfile { configuration.credentials = .file(authfile) }
+        if let authfile {
+            configuration.credentials =
+                authfile == "-" ? .standardInput(try Self.standardInput.get()) : .file(authfile)
+        }
         if plainHTTP || insecure {
             for image in images {
                 guard let registry = try? Reference(image).registry else { continue }
@@ -73,5 +83,24 @@ package struct RegistryOptions: ParsableArguments {
         files.append((environment["XDG_CONFIG_HOME"] ?? home + "/.config") + "/containers/auth.json")
         files.append(home + "/.docker/config.json")
         return files
+    }
+}
+
+extension ConnectionOptions {
+    /// The configuration for a command that connects to registries. In the chart's pod, the command gets the node's CAs,
+    /// proxy, `hosts.toml` files and credential providers, as the agent does. Call it before the first connection.
+    func registrySettings() throws -> AgentSettings {
+        let pod = PodEnvironment()
+        guard pod.isOnNode else { return try self.settings() }
+        let forAgent = PodEnvironment.nodeDirectory
+        let directory = try pod.nodeDirectoryOnHost.map { try NodeRoot("/host").resolve($0) } ?? forAgent
+        for (name, value) in pod.nodeVariables(in: directory) { setenv(name, value, 1) }
+        func locate(_ path: inout String) {
+            if path.hasPrefix(forAgent + "/") { path = directory + String(path.dropFirst(forAgent.count)) }
+        }
+        var settings = try self.settings()
+        locate(&settings.hostsDirectory)
+        locate(&settings.credentials.providerConfig)
+        return settings
     }
 }
