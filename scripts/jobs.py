@@ -197,6 +197,7 @@ LONG = [
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),
+    Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
     Job("layers-builds", 60, f"{PYTEST}/layers/test_builds.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
     *from_releases("layers-upgrade", PYTEST + '/layers/test_upgrade.py --previous "$(Tests/Chaos/previous {commit})"'),

@@ -134,14 +134,14 @@ class MemoryRegistry(http.server.ThreadingHTTPServer):
     def handle_error(self, *_: object) -> None:
         """Killed clients reset their connections."""
 
-    def push(self, name: str, layers: Sequence[Layer], **config: object) -> Image:
-        """`name` is `REPOSITORY:TAG`. Images with different names have different manifests."""
+    def push(self, name: str, layers: Sequence[Layer], architecture: str = "", **config: object) -> Image:
+        """`name` is `REPOSITORY:TAG`. Images with different names have different manifests. The default architecture is this machine's."""
         def descriptor(kind: str, name: str, blob: bytes) -> dict[str, object]:
             return {"mediaType": OCI + kind, "digest": name, "size": len(blob)}
 
         repository, tag = name.split(":")
         document = json.dumps({
-            "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
+            "architecture": architecture or {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine], "os": "linux",
             "config": {"Env": ["PATH=/usr/sbin:/usr/bin", f"IMAGE={name}"], **config},
             "rootfs": {"type": "layers", "diff_ids": [layer.diff_id for layer in layers]}}).encode()
         manifest = json.dumps({

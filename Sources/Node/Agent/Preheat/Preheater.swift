@@ -253,11 +253,12 @@ actor Preheater {
         }
         let manifest: ResolvedManifest = try await images.resolver.resolve(item.name, for: nil).manifest
         try Task.checkCancellation()
-        // chunksnap mounts any image that the gate has, which would defeat that setting.
-        if case .oci = manifest.content, !manifest.isModel, settings.snapshotter.enabled,
-            settings.snapshotter.unpackedImages.contains(where: { $0.matches(item.image.name) })
-        {
-            throw AgentError(.conflict, "containerd pulls \(item.image.name) itself: it is in snapshotter.unpacked")
+        // chunksnap mounts any image that the gate has, even one that containerd is meant to unpack.
+        if case .oci = manifest.content, !manifest.isModel, settings.snapshotter.enabled {
+            let isExcluded = settings.snapshotter.unpackedImages.contains { $0.matches(item.image.name) }
+            if let reason = isExcluded ? "it is in snapshotter.unpacked" : manifest.platformObstacle {
+                throw AgentError(.conflict, "containerd pulls \(item.image.name) itself: \(reason)")
+            }
         }
         ledger.holds[item.name]?.downloading = manifest.digest
         jobs[item.name]?.begin(manifest.digest)

@@ -180,6 +180,25 @@ package struct ResolvedManifest: Sendable {
         return "up to \(count) of its layers have file data, limit \(Limits.maxBlobsPerImage)"
     }
 
+    /// Why containerd has to unpack an OCI image for a 32-bit platform; nil for any other. The inode numbers of chunkd's
+    /// layers have 64 bits, so stat(2) and readdir(3) fail with EOVERFLOW in programs without large-file support.
+    package var platformObstacle: String? {
+        guard let platform = try? OCIJSON.decode(Platform.self, from: image.config),
+            Self.architecturesWith32Bits.contains(platform.architecture)
+        else { return nil }
+        let reason = "it is a 32-bit image (\(platform.architecture)), and chunkd's inode numbers have 64 bits"
+        // containerd does not unpack a layer of which it has a snapshot.
+        let kept = allLayers.prefix(request.inheritedLayers ?? 0).contains { indexes[$0.diffID] != nil }
+        guard kept else { return reason }
+        return reason + "; lower layers that chunkd already provides for other images keep these numbers"
+    }
+
+    /// In Go's names, as an image's config has them.
+    private static let architecturesWith32Bits: Set<String> = [
+        "386", "amd64p32", "arm", "armbe", "mips", "mips64p32", "mips64p32le", "mipsle", "ppc", "riscv", "s390",
+        "sparc",
+    ]
+
     /// The blobs in the order of the devices. Those of an OCI image with missing layers are not complete.
     package var keys: [BlobKey] {
         switch content {

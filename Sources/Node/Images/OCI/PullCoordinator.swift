@@ -89,6 +89,11 @@ package final class PullCoordinator {
 
     /// The download runs without the image's lock, so that a slow repository does not delay a pull from another one.
     private func pullAndMount(_ manifest: ResolvedManifest, name: String, _ known: PullPlan.Facts) async throws {
+        if let obstacle = manifest.platformObstacle {
+            var facts = known
+            facts.obstacle = obstacle
+            throw LeftToContainerd(PullPlan(facts))
+        }
         // Layers that reach the node count as known to other images, even if this pull is refused afterwards.
         if !manifest.missingLayers.isEmpty {
             try await opener.access.admitDownload(
