@@ -1,17 +1,19 @@
-"""Runs real tools in containers on chunkd and on overlayfs, and compares their output.
+"""Runs real tools in containers and on the node, on chunkd and on overlayfs, and compares their output.
 
 The first run builds an image from Debian's packages.
 """
 
 import difflib
 import hashlib
+import json
+import os
 import shutil
 from pathlib import Path
 
 import pytest
 import rig
 from rig import images
-from rig.memory_registry import layers_of
+from rig.memory_registry import Layer, layers_of
 
 from .scene import served, user_namespaces
 
@@ -122,13 +124,18 @@ def image(scene, baseline):
 
 
 @pytest.fixture
-def host(use_host, image):
+def node(use_host):
     with use_host("tools") as found:
-        if image.manifest not in found.images():
-            found.containerd.pull(image)
-            with found.containerd.snapshot(image.chains[-1]) as mount:
-                assert all(served(mount)), mount
         yield found
+
+
+@pytest.fixture
+def host(node, image):
+    if image.manifest not in node.images():
+        node.containerd.pull(image)
+        with node.containerd.snapshot(image.chains[-1]) as mount:
+            assert all(served(mount)), mount
+    return node
 
 
 @pytest.mark.parametrize("tool", TOOLS)
@@ -139,3 +146,39 @@ def test_tool(baseline, host, image, tool):
         ours = output(host.containerd, image, TOOLS[tool], has_user_namespace)
         found = list(difflib.unified_diff(expected, ours, "overlayfs", "chunkd", n=0, lineterm=""))
         assert not found, "\n".join([tool + " in a user namespace" * has_user_namespace, *found[:12]])
+
+
+def trivy(containerd, *target):
+    """The packages that Trivy finds, each with its version and the diff ID of its layer. A bill of materials needs no database."""
+    program = Path(rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "clients").strip(), "trivy")
+    found = rig.run(program, *target, "--quiet", "--format", "cyclonedx", "--offline-scan", "--skip-version-check", "--disable-telemetry",
+                    "--cache-backend", "memory", "--cache-dir", containerd.directory / "trivy",
+                    env=os.environ | {"CONTAINERD_ADDRESS": str(containerd.socket), "CONTAINERD_NAMESPACE": "k8s.io"})
+    packages = [part for part in json.loads(found)["components"] if part["type"] == "library"]
+    layers = {part["name"]: item["value"] for part in packages for item in part["properties"] if item["name"].endswith(":LayerDiffID")}
+    return {part["name"]: (part["version"], layers.get(part["name"])) for part in packages}
+
+
+def test_trivy(scene, baseline, node):
+    system = Layer.of_files({
+        "etc/debian_version": b"12.5\n",
+        "var/lib/dpkg/status": b"Package: libalpha\nStatus: install ok installed\nArchitecture: all\nVersion: 1.2-3\n\n"})
+    wheel = Layer.of_files({"opt/site-packages/beta-4.5.dist-info/METADATA": b"Metadata-Version: 2.1\nName: beta\nVersion: 4.5\n"})
+    image = scene.image(scene.base(), system, wheel, is_indexed=True)
+    in_containerd = ("image", "--image-src", "containerd", image.reference)
+    baseline.pull(image)
+    expected = trivy(baseline, *in_containerd)
+    assert expected == {"libalpha": ("1.2-3", system.diff_id), "beta": ("4.5", wheel.diff_id)}
+    without_layers = {name: (version, None) for name, (version, _) in expected.items()}
+    containerd = node.containerd
+    containerd.pull(image)
+    with containerd.snapshot(image.chains[-1]) as mount:
+        assert all(served(mount)), mount
+    with containerd.container(image) as container:
+        assert trivy(containerd, "rootfs", container.root) == without_layers
+    assert trivy(containerd, "image", "--image-src", "remote", image.reference) == expected
+    with pytest.raises(rig.Failed, match=r"content digest \S+ not found"):
+        trivy(containerd, *in_containerd)
+    node.text("layers", "fetch", image.reference, "--address", containerd.socket)
+    containerd.collect_garbage()
+    assert trivy(containerd, *in_containerd) == expected
