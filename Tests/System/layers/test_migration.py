@@ -65,7 +65,6 @@ def test_commit(scene, host):
     host.containerd.snapshots("Remove", "KeyRequest", key="old")
 
 
-@pytest.mark.healthy
 @pytest.mark.parametrize("obstacle", ["capability", "full disk"])
 def test_obstacle(scene, host, obstacle):
     """The container starts all the same, and loses nothing."""
@@ -81,6 +80,8 @@ def test_obstacle(scene, host, obstacle):
                 status = os.statvfs(scene.disk)
                 rig.run("fallocate", "-l", status.f_bavail * status.f_frsize - (1 << 20), filler)
             check(host, mount_of(host, "old"), expected, has_metacopy=True)
+            reason = "a file with capabilities" if obstacle == "capability" else "No space left"
+            rig.until(cri.TIMEOUT, "the reason is logged", lambda: reason in host.log("chunkgate"))
         finally:
             filler.unlink(missing_ok=True)
         check(host, mount_of(host, "old"), expected, has_metacopy=obstacle == "capability")

@@ -116,7 +116,7 @@ def test_changed_files(scene, host, baseline):
         check(host, mount_of(host, "stopped"), stopped, has_metacopy=False)
     with host.containerd.container(images[0]) as new, baseline.container(images[0]) as theirs:
         require_same(listing(new.root), listing(theirs.root))
-    rig.until(120, "the unused skeletons are removed", lambda: not any(path.exists() for path in old))
+    rig.until(60, "the unused skeletons are removed", lambda: not any(path.exists() for path in old))
     Path("/proc/sys/vm/drop_caches").write_text("2")
     assert [content(container.root) for container in running] == expected
     for container in running:

@@ -42,7 +42,7 @@ enum CopyUpProgram {
             if entry.isRegular, try entry.hasAttribute("trusted.overlay.metacopy") {
                 // Writing its data would remove the attribute, and chunkgate may not set it again.
                 guard try !entry.hasAttribute("security.capability") else {
-                    throw SystemError(EPERM, "copy up", "a file with capabilities")
+                    throw SystemError(EOPNOTSUPP, "cannot copy", "a file with capabilities")
                 }
                 found.filesWithoutData.append(entry.path)
             }
@@ -69,7 +69,7 @@ enum CopyUpProgram {
         try EntryWalk.walk(try File(beneath: merged, path: path, flags: flags)) { entry throws(SystemError) in
             let whole: [UInt8] = path + [UInt8(ascii: "/")] + entry.path
             if !entry.isDirectory, entry.status.st_nlink > 1, (try? upper.entry(at: whole)) == nil {
-                throw SystemError(EMLINK, "copy up", "a hard link in a renamed directory")
+                throw SystemError(EOPNOTSUPP, "cannot copy", "a hard link in a renamed directory")
             }
             if entry.isRegular { return try copyUpData(of: whole, in: merged) }
             let times: [timespec] = [entry.status.st_atim, entry.status.st_mtim]

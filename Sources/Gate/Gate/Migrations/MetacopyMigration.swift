@@ -58,7 +58,11 @@ final class MetacopyMigration: Sendable {
                     try migrate(stack.lowers[position], above: below, until: end)
                 }
                 return answer(.done(0))
-            } catch { log.log(.info, "a snapshot keeps metacopy", ["snapshot": "\(top)", "reason": "\(error)"]) }
+            } catch {
+                let reason: String = [EBUSY, EIO, ETIMEDOUT].contains(error.errno) ? error.subject : "\(error)"
+                let fields: KeyValuePairs<String, String> = ["snapshot": "\(top)", "reason": reason]
+                log.log(error.errno == EBUSY ? .info : .warning, "a snapshot keeps metacopy", fields)
+            }
             promised.withLock { promised in
                 promised = promised.filter { $0.value > .now }
                 promised[top] = .now.adding(milliseconds: LayerMounts.promiseMilliseconds)
@@ -129,6 +133,8 @@ final class MetacopyMigration: Sendable {
         }
         guard capture.status != 0 else { return }
         let reason = String(decoding: capture.errors.prefix(512).dropLast(), as: UTF8.self)
-        throw SystemError(capture.isTimedOut ? ETIMEDOUT : EIO, "copy up", reason)
+        throw capture.isTimedOut
+            ? SystemError(ETIMEDOUT, "copy up", "its files are not all copied yet")
+            : SystemError(EIO, "copy up", reason)
     }
 }

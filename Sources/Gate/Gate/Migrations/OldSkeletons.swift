@@ -21,10 +21,9 @@ final class OldSkeletons: Sendable {
     }
 
     /// Returns whether there may be any.
-    /// - Parameter mayBePromised: whether containerd may be about to mount one.
-    func find(mayBePromised: Bool) -> Bool {
+    func find() -> Bool {
         guard tolerating("cannot list skeletons", { try names() })?.isEmpty != true else { return false }
-        due.withLock { $0 = .now.adding(milliseconds: mayBePromised ? LayerMounts.promiseMilliseconds : 0) }
+        due.withLock { $0 = .now }
         return true
     }
 

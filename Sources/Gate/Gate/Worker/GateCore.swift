@@ -109,7 +109,7 @@ final class GateCore: Sendable {
             images.mounts.revive(isFresh: isFresh)
             snapshotLayers.load()
         }
-        if oldSkeletons.find(mayBePromised: !blobs.all.isEmpty) { migration.forgetMarks() }
+        if oldSkeletons.find() { migration.forgetMarks() }
         try Thread.start("upkeep") { [self] in
             let never = Monitor(())
             while true {
