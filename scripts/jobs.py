@@ -65,7 +65,8 @@ FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_conne
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
-SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered outlasts_chunksnap replaces_release takes_over_earlier stands_by"
+SLOW_INSTALLER = ("follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap replaces_release "
+                  "takes_over_earlier stands_by")
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"

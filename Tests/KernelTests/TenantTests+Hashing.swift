@@ -104,9 +104,8 @@ extension TenantTests {
         let upper: GateProtocol.Request = .addLayer(
             .init(id: 2, chain: Self.large.layer, manifest: Self.large.digest, isRestored: true, below: [1]))
         for request in [lower, upper] { try #require(try node.snapshotter.ask(request) == Self.done) }
-        _ = try node.snapshotter.ask(.makeSnapshot(id: 3, like: .none))
-        _ = try node.snapshotter.ask(.showSnapshot(id: 3, .init(lowers: [2, 1]), isWritable: false))
-        #expect(node.text("views/images/3/fs/large") == "large")
+        #expect(node.text("views/images/\(Self.large.digest.hex)/fs/large") == "large")
+        #expect(try node.snapshotter.ask(.mountLayers([2, 1])) == Self.done)
         #expect(node.text("lower/1/fs/large") == "large" && node.text("lower/2/fs/large") == "large")
     }
 

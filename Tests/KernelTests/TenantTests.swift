@@ -291,7 +291,11 @@ struct TenantTests {
         let large = Image("large", entries: 1200, attributeBytes: 4000)
         try [large, small].forEach(node.pull)
         #expect(try node.snapshotter.ask(large.adding(1, isRestored: true)) == Self.done)
-        let fault = try node.stall(.mountLayers([1]), of: node.snapshotter, at: "unlink")
+        let name = try #require(node.names("images")?.first { !$0.hasPrefix(".") })
+        let path = "\(node.gate.state)/gate/images/\(name)/spread.erofs"
+        let fault = try SystemCallFault(.stall, of: ["pwrite64"], onFile: path, of: try node.gate.child())
+        try node.snapshotter.send(.mountLayers([1]), number: Node.late)
+        try #require(Wait.until(.seconds(20)) { fault.isReached })
         #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
         #expect(try node.finish(fault, of: node.snapshotter) == 0)
         #expect(node.text("lower/1/fs/large") == "large")

@@ -111,7 +111,8 @@ struct UserNamespaceTests {
         let (node, layer) = try await pulled()
         let answer = try await node.prepare("container", parent: layer, labels: Self.labels)
         let root = try mount(answer, "root", withSubmounts: withSubmounts)
-        #expect(try FileIdentity(path: root + "/app").inode <= UInt32.max)
+        let files = try ["", "/app", "/system"].map { try FileIdentity(path: root + $0) }
+        #expect(Set(files.map(\.device)).count == 1 && Set(files.map { Double($0.inode) }).count == 3)
         #expect(try owner(root) == "200007:200009")
         #expect(try owner(root + "/system") == "200000:200000" && owner(root + "/app") == "201234:201235")
         #expect(node.agent.accesses().isEmpty, "owners were told by reading files")

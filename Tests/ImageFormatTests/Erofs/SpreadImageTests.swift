@@ -53,7 +53,7 @@ struct SpreadImageTests {
         attributes.xattrs = (0..<3).map { .init("user.\($0)", [UInt8](repeating: UInt8($0), count: 60_000)) }
         let extents = (0..<UInt32(20)).map { FileTree.Extent(fileBlock: $0 * 1001, device: 1, block: $0, count: 1) }
         maker.add("sparse", .file(size: 20_020 << 12, extents), attributes)
-        maker.add("zlast", .symlink(Array("sparse".utf8)), attributes)
+        maker.add("zlast", .file(size: 1, [extents[0]]), attributes)
         let bootstrap = try BootstrapWriter.write(maker.tree, devices: [.init(size: 20 << 12)])
         let mounted = try MountedTree(maker.tree, bootstrap: bootstrap, devices: [20])
         try mounted.checkWithTool()

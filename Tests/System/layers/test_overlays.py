@@ -14,12 +14,13 @@ from rig import cri
 from rig.memory_registry import Layer
 
 from .listing import differences, listing
-from .scene import user_namespaces
+from .scene import served, user_namespaces
 
 # More than the 256 bytes that overlayfs records by default for a renamed file.
 DEEP = "/".join(["n" * 100] * 4)
 NAMES = ["d/mode", "d/owner", "d/moved", "d/linked", "d/written", "d/gone", "d/kept", "tree/sub/file", "tree/sub/gone",
          f"{DEEP}/moved", f"{DEEP}/linked"]
+IS_TREE = os.environ.get("CHUNKD_ENGINE") == "tree"
 BUILDKIT_OPTIONS = {"index", "lowerdir", "redirect_dir"}
 
 
@@ -49,6 +50,9 @@ def change(root):
     os.unlink(root / "tree/sub/gone")
     # overlayfs refuses to rename a lower directory, so this copies it.
     shutil.move(root / "tree", root / "d/tree")
+    if IS_TREE:
+        # `tree-numbers` in docs/use/limits.md. This makes the kernel forget the overlay's files.
+        rig.run("mount", "--options-mode=ignore", "-o", "remount", root)
 
 
 def without_new_numbers(found):
@@ -185,7 +189,7 @@ def test_stable_numbers(scene, host):
             expected = numbers(root)
             (root / copied).chmod(0o600)
             assert numbers(root) == expected
-        if os.environ.get("CHUNKD_ENGINE") == "tree":
+        if IS_TREE:
             # `tree-numbers` in docs/use/limits.md.
             expected[copied] = (upper_directory(found) / copied).stat().st_ino
         assert current() == expected
@@ -307,3 +311,19 @@ def test_large_attributes(scene, host):
         assert (root / "large").read_bytes() == b"content" and (root / "next").read_bytes() == b"other"
         assert [os.getxattr(root / "large", f"user.{name}") for name in "xy"] == [b"x" * 40_000, b"y" * 40_000]
         assert all(entry["inode is distinct as a double"] for entry in listing(root).values())
+
+
+def test_layer_that_cannot_be_mounted(scene, host):
+    """containerd unpacks it, and `explain` says why."""
+    image = scene.image(scene.base(), scene.layer("app"), is_indexed=True)
+    links = host.state / "gate/lower"
+    links.mkdir(exist_ok=True)
+    rig.run("chattr", "+i", links)
+    try:
+        host.containerd.pull(image)
+    finally:
+        rig.run("chattr", "-i", links)
+    with host.containerd.snapshot(image.chains[-1]) as found:
+        assert served(found) == [False, False] and "xino=on" not in found.options
+    scene.check_start(host, image)
+    rig.until(cri.TIMEOUT, "the reason is known", lambda: "Operation not permitted" in host.text("explain", image.reference))

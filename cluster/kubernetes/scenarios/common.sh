@@ -281,7 +281,10 @@ drop_image() {
 }
 
 # preload NODE COUNT: the images registry.test/preloaded-1 and so on, unpacked by overlayfs. No registry has them.
-preload() { "$here/preloaded-images" "$2" | on "$1" ctr -n k8s.io images import - >/dev/null 2>&1 || fail "node $1 cannot import images"; }
+preload() {
+    "$here/preloaded-images" "$2" | on "$1" ctr -n k8s.io images import --snapshotter overlayfs - >/dev/null 2>&1 ||
+        fail "node $1 cannot import images"
+}
 # has_adopted NODE COUNT
 has_adopted() {
     local count
