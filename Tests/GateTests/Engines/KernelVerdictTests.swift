@@ -19,6 +19,11 @@ import Testing
         }
     }
 
+    @Test func theMetaboxCameWithLinux617() {
+        let releases = ["6.1.0-28-amd64", "6.16.12", "unknown", "6.17.0-5-generic", "7.3"]
+        #expect(releases.filter { KernelVerdict(reads: .sound, release: $0).hasMetabox } == Array(releases.suffix(2)))
+    }
+
     @Test(arguments: unsafe, EngineName.allCases)
     func noSettingOverrulesTheTest(_ reads: KernelVerdict.Reads, _ name: EngineName) {
         #expect(KernelVerdict(reads: reads, release: "7.3.8").engine(for: name) == (name == .tree ? .tree : .fuse))

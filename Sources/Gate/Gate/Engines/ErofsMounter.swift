@@ -115,10 +115,8 @@ struct ErofsMounter {
 
 extension ErofsMounter {
     init(_ context: EngineContext) {
-        // The first call loads the module.
-        let hasMetabox: Bool = Mount.hasErofs() && Directory.exists("/sys/fs/erofs/features/metabox")
         self.init(
             readAheadKiB: context.options.readAheadKiB, kernel: context.kernel, log: context.log,
-            spreadForm: hasMetabox ? .metabox : .nested)
+            spreadForm: context.kernel.hasMetabox ? .metabox : .nested)
     }
 }

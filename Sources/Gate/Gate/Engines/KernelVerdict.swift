@@ -32,6 +32,9 @@ struct KernelVerdict: Equatable, Sendable {
     /// Whether the kernel may have file-backed mounts, and their readers could get zeros.
     var hasUnsafeFileMounts: Bool { !allowsFileMounts && reads != .unsupported }
 
+    /// Whether EROFS can read inodes from a metabox. A container may not see the list of features in /sys.
+    var hasMetabox: Bool { Self.version(of: release).map { $0 >= (6, 17, 0) } == true }
+
     /// The worst defect.
     var defect: KernelDefect? {
         switch reads {
