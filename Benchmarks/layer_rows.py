@@ -20,7 +20,7 @@ class LayerRow:
     # Without the engine's name, which follows it.
     sample: str
     unit: Unit
-    # The result and what it is divided by.
+    # The result and what it is divided by, or 0 if it stands alone.
     pair: Callable[[Sample], tuple[float, float]]
 
     def medians(self, engine: str) -> list[float]:
@@ -31,6 +31,8 @@ class LayerRow:
         if not self.medians(engine):
             return "not measured"
         ours, theirs = self.medians(engine)
+        if not theirs:
+            return self.unit.text(ours)
         return f"{ours / theirs:.2f} ({self.unit.number(ours)} ÷ {self.unit.text(theirs)})"
 
     def line(self) -> list[str]:
@@ -65,6 +67,8 @@ BESIDE_OVERLAYFS = [
     LayerRow("40 layers: start", "deep", "", SECONDS, beside("seconds")),
     *(LayerRow(f"40 layers: {name}", "deep", "", MICROSECONDS, beside(f"{key}_microseconds"))
       for name, key in (("first stat of a file", "first_stat"), ("later stat", "stat"), ("open and close", "open"))),
+    LayerRow("The first stat in the image's first container", "deep", "first", MICROSECONDS, beside("first_stat_microseconds")),
+    LayerRow("Page cache that it adds for all files", "deep", "first", MIB, lambda sample: (sample["chunkd"]["cached_bytes"], 0)),
 ]
 BESIDE_FEW_IMAGES = [
     *cpu("pull"), *cpu("removal"),

@@ -81,6 +81,11 @@ def each_file(root: Path, names: list[str], call: Callable[[str, int], object]) 
     return round(seconds * 1e6 / len(names), 2)
 
 
+def page_cache_bytes() -> int:
+    lines = Path("/proc/meminfo").read_text(encoding="ascii").splitlines()
+    return sum(int(line.split()[1]) << 10 for line in lines if line.startswith(("Cached:", "Buffers:")))
+
+
 def start_and_look(containerd: Containerd, image: Image, names: list[str]) -> Run:
     """The first stat in a new container searches the layers. Later calls find the file in the overlay's cache."""
     def stat(name: str, directory: int) -> None:
@@ -93,7 +98,9 @@ def start_and_look(containerd: Containerd, image: Image, names: list[str]) -> Ru
     with containerd.container(image, ["bash", "-ec", '"$@"; exec sleep infinity', "-", *images.RECIPES["node"].command]) as container:
         run: Run = {"seconds": round(container.await_ready() - start, 3)}
         for key, call in (("first_stat", stat), ("stat", stat), ("open", open_and_close)):
+            cached = page_cache_bytes()
             run[f"{key}_microseconds"] = each_file(container.root, names, call)
+            run.setdefault("cached_bytes", page_cache_bytes() - cached)
     return run
 
 
@@ -110,9 +117,8 @@ def deep(bench: Bench) -> None:
                 host.containerd.pull(image)
                 host.await_complete(image)
                 sides = host.containerd, overlayfs
-                # This starts the pod and fills the caches.
-                for side in sides:
-                    start_and_look(side, image, names)
+                # This also starts the pod and fills the caches.
+                bench.record(f"first {engine}", *(start_and_look(side, image, names) for side in sides))
                 os.sync()
                 for _ in range(STARTS):
                     bench.record(engine, *(start_and_look(side, image, names) for side in sides))
