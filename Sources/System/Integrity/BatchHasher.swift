@@ -3,6 +3,7 @@ import ChunkCore
 
 /// Hashes several chunks at once in the lanes of vector registers. Without SHA instructions that is three to five times
 /// as fast as one after the other. libcrypto has no public interface for it, and finishes each chunk.
+/// Intel's ipsec-mb would add a second large cryptographic library to the root process.
 package struct BatchHasher: Sendable {
     package typealias Chunk = (bytes: UnsafeRawBufferPointer, entry: ChunkIndex.Entry)
 

@@ -17,6 +17,7 @@ package struct NodeStorage: Equatable, Sendable {
 }
 
 /// Makes the default state directory a link into containerd's root. So all nodes have the same settings.
+/// A bind mount would prevent reflinks and advance copies.
 package enum StatePlacement {
     /// A directory of this name is the installer's own, and is removed with its link.
     package static let name: String = "chunkd-state"

@@ -53,7 +53,8 @@ final class LayerMounts: Sendable {
     }
 
     /// Drops the cached pages of complete backing files, since their mounts have their own (docs/internals/kernel.md,
-    /// law 27).
+    /// law 27). That works on every engine and kernel, whereas EROFS's `directio` can crash some kernels, and no safe
+    /// test tells which.
     func dropCopies() {
         let settled: Monotonic = .now.subtracting(milliseconds: Self.firstStartMilliseconds)
         let blobs: [Blob] = mounted.withLock { $0.values.filter { $0.since < settled }.flatMap(\.image.blobs) }

@@ -4,8 +4,10 @@ import LinuxSystem
 import ReadInterception
 import Synchronization
 
-/// The parts of the working process, put together. Its threads are listed in docs/internals/architecture.md,
-/// "Threads of the worker".
+/// The parts of the working process, put together.
+///
+/// The threads that read events never write, hash or use a socket, and the thread that denies overdue reads never
+/// touches a file (docs/internals/kernel.md, law 10).
 final class GateCore: Sendable {
     let options: GateOptions
     let log: GateLog

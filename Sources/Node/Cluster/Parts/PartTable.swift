@@ -6,7 +6,7 @@ import PeerNetwork
 import Synchronization
 
 /// The blobs, pieces and metadata that peers may request, by wire ID. It checks each request's access, passes it to a
-/// provider, and announces all but metadata: docs/internals/architecture.md, "What peers may request". Thread-safe.
+/// provider, and announces all but metadata. Thread-safe.
 package final class PartTable: Sendable {
     struct Entry {
         let parts: PartSet

@@ -2,6 +2,10 @@ internal import Glibc
 internal import LinuxSystem
 
 /// Fills an empty directory with reflinks of a layer's files. They share its data, and leave its link counts unchanged.
+///
+/// Hard links would double the link counts in both snapshotters, and gzip refuses such files. Moving the files would
+/// lose preloaded images at a return to overlayfs. A symbolic link would lead out of the directory that containerd maps
+/// for a user namespace, and to another layer once containerd's root is lost and its snapshot numbers are reused.
 enum LayerClone {
     /// The paths are the node's, on one mount that has reflinks.
     static func fill(_ target: String, from source: String, on files: NodeFiles) throws {

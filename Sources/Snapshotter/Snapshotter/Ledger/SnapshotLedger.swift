@@ -168,6 +168,7 @@ package final class SnapshotLedger: Sendable {
     ///
     /// Removals are what frees a full disk, so there they take effect in memory and are written as soon as possible.
     /// A restart before that brings the rows back, and containerd, which has forgotten them, removes them again.
+    /// Reserving space would not do, since btrfs allocates new blocks even to overwrite a file.
     package func remove(_ name: String) async throws -> (SnapshotRecord, imageIsLeft: Bool) {
         active.withLock { $0[name] = nil }
         return try await read { [self] database in
