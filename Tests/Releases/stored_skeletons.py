@@ -8,6 +8,6 @@ UNMIGRATED = ["container with moved links"]
 
 def check(node, snapshots):
     """The files of these snapshots have been compared."""
-    options = {key: node.snapshots("Mounts", key)[1] for key in snapshots}
-    same("snapshots with metacopy", [key for key in snapshots if b"metacopy" in options[key]], [key for key in UNMIGRATED if key in snapshots])
+    found = [key for key in snapshots if b"metacopy" in node.snapshots("Mounts", key)[1]]
+    same("snapshots with metacopy", found, [key for key in UNMIGRATED if key in snapshots])
     until("the removal of the skeletons", lambda: not list(node.work.glob("state/gate/lower/*s")))

@@ -7,7 +7,6 @@ import functools
 import itertools
 import json
 import os
-import re
 import runpy
 import socket
 import time

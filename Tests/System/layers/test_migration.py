@@ -9,7 +9,7 @@ import rig
 from rig import cri
 
 from .listing import listing
-from .test_overlays import change, pull, upper_directory
+from .test_overlays import change, ctr, pull, upper_directory
 
 # CAP_NET_BIND_SERVICE, effective.
 CAPABILITY = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
@@ -58,7 +58,7 @@ def test_commit(scene, host):
     with old_container(host, cri.messages()["MountsResponse"].FromString(response).mounts[0]) as root:
         change(root)
         expected = content(root)
-    rig.run("ctr", "-a", host.containerd.directory / "sock", "-n", "k8s.io", "snapshots", "--snapshotter", "chunkd", "commit", "old", "step")
+    rig.run(*ctr(host.containerd, "commit", "old", "step"))
     with host.containerd.snapshot("old") as found, host.containerd.mounted(found) as root:
         assert "metacopy=on" not in found.options
         assert {path: entry for path, entry in content(root).items() if path} == {path: entry for path, entry in expected.items() if path}
