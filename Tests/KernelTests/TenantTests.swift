@@ -293,7 +293,7 @@ struct TenantTests {
         #expect(try node.snapshotter.ask(large.adding(1, isRestored: true)) == Self.done)
         let name = try #require(node.names("images")?.first { !$0.hasPrefix(".") })
         let path = "\(node.gate.state)/gate/images/\(name)/spread.erofs"
-        let fault = try SystemCallFault(.stall, of: ["pwrite64"], onFile: path, of: try node.gate.child())
+        let fault = try SystemCallFault(.stall, of: ["unlink", "unlinkat"], onFile: path, of: try node.gate.child())
         try node.snapshotter.send(.mountLayers([1]), number: Node.late)
         try #require(Wait.until(.seconds(20)) { fault.isReached })
         #expect(try node.snapshotter.ask(small.adding(2)) == Self.done)
