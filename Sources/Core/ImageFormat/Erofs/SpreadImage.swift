@@ -89,7 +89,7 @@ package struct SpreadImage {
                     if windowOfInode[Int(nid)] == 0, case let inode = try place(nid), inode.type == .directory {
                         pending.append(inode)
                     }
-                    let entry: Int = Int(directory.flatOffset(block: number)) + index * FileTree.Directory.entrySize
+                    let entry = Int(directory.flatOffset(block: number)) + index * FileTree.Directory.entrySize
                     put(self.number(of: nid), at: base * Self.blockSize + entry)
                 }
             }
@@ -115,7 +115,7 @@ package struct SpreadImage {
         try claims.add(inode.offset..<end, inode.place)
         try claimSharedAttributes(of: inode)
         windowOfInode[Int(nid)] = UInt32(windows.count)
-        let first: Int = Int(inode.offset) / Self.blockSize
+        let first = Int(inode.offset) / Self.blockSize
         for block in stride(from: first, through: Int(end - 1) / Self.blockSize, by: Self.windowBlocks) {
             windows.append(UInt32(base + block))
         }
@@ -152,7 +152,7 @@ package struct SpreadImage {
         for number in 0..<UInt64(try bytes.integer(at: inode.xattrOffset + 4, as: UInt8.self, inode.place)) {
             let id: UInt32 = try bytes.integer(at: inode.xattrOffset + 12 + 4 * number, inode.place)
             guard sharedAttributes.insert(id).inserted else { continue }
-            let entry: UInt64 = UInt64(reader.superblock.xattrBlock) * UInt64(Self.blockSize) + UInt64(id) * 4
+            let entry = UInt64(reader.superblock.xattrBlock) * UInt64(Self.blockSize) + UInt64(id) * 4
             let name = UInt64(try bytes.integer(at: entry, as: UInt8.self, inode.place))
             try claims.add(entry..<entry + 4 + name, inode.place)
         }
@@ -173,7 +173,7 @@ package struct SpreadImage {
         put(UInt16(superblock.deviceCount + 1), at: start + 86)
         put(UInt16(Self.deviceTable / Int(DeviceSlot.size)), at: start + 88)
         for number in 0..<superblock.deviceCount {
-            let offset: UInt64 = UInt64(number) * DeviceSlot.size
+            let offset = UInt64(number) * DeviceSlot.size
             let slot = try DeviceSlot(reader.bytes, at: superblock.deviceTableOffset + offset, "device")
             put(slot.blocks, at: Self.deviceTable + Int(offset) + 64)
         }
