@@ -119,7 +119,11 @@ extension FuseBased {
         for (number, path) in try LoopDevice.all() where old.contains(path) {
             if !toItself { noteLoopDevices(on: [blob]) }
             try Thread.aside { () throws(SystemError) in
-                try LoopDevice.change(number, to: try File(path: new, flags: O_RDONLY))
+                let file = try File(path: new, flags: O_RDONLY)
+                // The kernel releases the devices of an unmounted layer a moment later, so one may have gone by now.
+                do throws(SystemError) { try LoopDevice.change(number, to: file) } catch {
+                    if error.errno != ENXIO { throw error }
+                }
             }
         }
     }
