@@ -51,7 +51,7 @@ import Testing
             }
             node.store(own)
             #expect(await isKnown(to: copy))
-            if isRetained { node.table.retained = [own.digest] } else { node.table.withheld = [own.digest] }
+            node.table.apply(isRetained ? .retained : .marked, to: own.digest)
             #expect(await [isKnown(to: own), isKnown(to: copy)] == [true, false])
             node.table.states[own.digest]?.isPublic = true
             #expect(await isKnown(to: copy))
@@ -62,7 +62,7 @@ import Testing
         try await AccessFixture.run { node in
             let (own, _) = try node.nativeImage(of: raw, in: "victim")
             node.store(own)
-            node.table.withheld = [own.digest]
+            node.table.apply(.marked, to: own.digest)
             #expect(try await node.authorize(own) == false)
             for name in ["copy", "thief"] { try await node.push(raw, to: name) }
             let (copy, parts) = try node.nativeImage(of: raw, in: "copy")

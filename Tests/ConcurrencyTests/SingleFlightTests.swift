@@ -37,6 +37,19 @@ struct SingleFlightTests {
         #expect(try await flight.wait() == 1)
     }
 
+    @Test func theLastCallerThatAttendsEndsTheOperationAndALaterOneBeginsAgain() async throws {
+        let flight = SingleFlight<String, Int>().begin("a") { [operation] in
+            let value = try await operation()
+            try Task.checkCancellation()
+            return value
+        }.flight
+        let caller = Task { try await flight.attend { try await $0.wait() } }
+        caller.cancel()
+        await #expect(throws: CancellationError.self) { try await caller.value }
+        #expect(flight.isDeserted)
+        #expect(try await flight.attend { try await $0.wait() } == nil)
+    }
+
     @Test func anOperationWithoutCallersIsCancelledAfterTheIdleTimeout() async throws {
         let flights = SingleFlight<String, Void>(idleTimeout: .milliseconds(1))
         let (ends, ended) = AsyncStream<Int>.makeStream()

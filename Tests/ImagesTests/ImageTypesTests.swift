@@ -43,7 +43,8 @@ private func record(_ number: UInt32, used: Double = 0, isPinned: Bool = false, 
 
     private func add(_ number: UInt32, mounted: Bool = false, blobs: [UInt32] = []) {
         table.states[digest(number)] = ImageTable.State(
-            info: image(number, mounted: mounted, blobs: blobs), keys: blobs.map(key), isDescribed: true)
+            info: image(number, mounted: mounted, blobs: blobs), keys: blobs.map(key))
+        table.apply(.loaded(isServed: true), to: digest(number))
     }
 
     private func withDependencies(_ body: (ImageDependencies) async throws -> Void) async throws {
@@ -79,9 +80,9 @@ private func record(_ number: UInt32, used: Double = 0, isPinned: Bool = false, 
         #expect(table.states.images(withHandle: 7) == [digest(7)])
         for number: UInt32 in 1...1000 {
             table.states.note(ManifestListing(config: digest(number % 3), nil), of: digest(number))
-            table.states[digest(number)]?.isUnserved = number == 5
+            if number == 5 { table.apply(.refused, to: digest(number)) }
         }
-        #expect(table.states.unlisted.isEmpty && table.states.unserved == [digest(5)])
+        #expect(table.states.unlisted.isEmpty && table.states.refused == [digest(5)])
         for number: UInt32 in 1..<1000 { table.states[digest(number)] = nil }
         #expect((0...2).map { table.states.has(.listed(.config(digest($0)))) } == [false, true, false])
         #expect(table.states.has(.name(key(0).blob)) && !table.states.has(.index(key(7).index)))

@@ -69,7 +69,7 @@ struct PullFallbackTests {
         }
     }
 
-    @Test("the download of a native image outlives a cancelled request")
+    @Test("after a cancelled request, a native image is stored for a retry, and not left mounted")
     func cancelledRequest() async throws {
         let fixture = try AgentFixture()
         let native = try await TestImage.push(
@@ -84,8 +84,11 @@ struct PullFallbackTests {
                     await Wait.eventually(.seconds(20)) { await !images.opener.hydrator.requestedForContainers.isEmpty }
                 )
                 pull.cancel()
+                _ = await pull.result
             }
-            #expect(await Wait.eventually(.seconds(20)) { await images.table.isMounted(native.manifest) })
+            #expect(
+                await Wait.eventually(.seconds(20)) { await images.table.status(of: native.manifest) == .served(.cached) })
+            #expect(await images.opener.hydrator.jobs.isEmpty)
         }
     }
 

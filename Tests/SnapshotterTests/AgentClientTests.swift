@@ -134,7 +134,7 @@ struct AgentClientTests {
         // Polls until the request has arrived.
         while requests.withLock({ $0.isEmpty }) { try await Task.sleep(for: .milliseconds(10)) }
         task.cancel()
-        #expect(try await task.value.unavailable?.contains("was cancelled") == true)
+        #expect(try await task.value == .cancelled)
     }
 
     @Test("a chunkd that does not answer, or is not there, costs a bounded time")

@@ -2,9 +2,11 @@
 
 import contextlib
 import itertools
+import json
 import random
 import re
 import signal
+import time
 from concurrent.futures import ThreadPoolExecutor, wait
 
 import harness
@@ -206,6 +208,70 @@ def test_status_of_an_unfinished_pull(sides):
         assert listed()[0]["lowerLayersOnly"] and side.host.control("explain", image.reference)["lowerLayersOnly"]
     pull.result(TIMEOUT)
     assert "lowerLayersOnly" not in listed()[0] | side.host.control("explain", image.reference)
+
+
+def begin_slow_pull(side, image):
+    """Returns the call once containerd has the lower layer. The caller slows the upper one."""
+    call = side.containerd.begin("Image", "PullImage", image={"image": image.reference})
+    side.await_wait(lambda: image.manifest in side.host.images(), image, 1)
+    return call
+
+
+def await_cancellation(side, image):
+    rig.until(TIMEOUT, "chunkd has ended the pull", lambda: image.manifest not in json.dumps(side.host.request("/v1/stat").get("recentPulls")))
+
+
+def test_canceled_pull_pauses(sides):
+    """Only the pieces that were already requested arrive, and a retry continues the download."""
+    side = sides[1]
+    data = side.layer("data", 7 * LARGE)
+    image = side.image(side.base(), data)
+    side.host.new_problems()
+    with side.registry.trickling(data):
+        assert begin_slow_pull(side, image).cancel()
+        await_cancellation(side, image)
+    time.sleep(1.5)
+    assert side.registry.sent[data.digest] < 5 * LARGE
+    assert side.host.new_problems() == []
+    side.containerd.pull(image)
+    side.start(image)
+    assert side.registry.sent[data.digest] < 1.1 * len(data.blob), "the retry began again"
+    side.containerd.remove_all()
+
+
+def test_canceled_pull_is_never_complete(sides):
+    side = sides[1]
+    image = side.image(side.base(), side.layer("data", LARGE))
+    with side.registry.trickling(image.layers[1]):
+        call = begin_slow_pull(side, image)
+        with side.containerd.snapshot(image.chains[0]):
+            assert call.cancel()
+            await_cancellation(side, image)
+            with side.host.agent_stopped():
+                pass
+            assert side.host.images()[image.manifest]["lowerLayersOnly"]
+            assert side.host.control("explain", image.reference)["lowerLayersOnly"]
+    side.containerd.pull(image)
+    assert "lowerLayersOnly" not in side.host.images()[image.manifest]
+    side.containerd.remove_all()
+
+
+def test_lazy_pull_that_containerd_never_finishes(sides):
+    """chunksnap's request is answered just as the pull is canceled. A retry then needs no request."""
+    side = sides[1]
+    data = side.layer("data", LARGE)
+    image = index(side.image(side.base(), data))
+    side.registry.sent.clear()
+    request = json.dumps({"manifestDigest": image.manifest, "reference": image.reference, "fromChain": image.chains[0]})
+    assert "mounted" in rig.run("curl", "-sS", "--unix-socket", side.host.sockets / "control.sock", "-H", "Content-Type: application/json",
+                                "-d", request, "http://chunkd/v1/container-pulls")
+    # Twice the delay of a container's hydration.
+    time.sleep(2)
+    assert side.registry.sent[data.digest] < LARGE // 2 and side.host.images()[image.manifest]["lowerLayersOnly"]
+    side.containerd.pull(image)
+    assert "lowerLayersOnly" not in side.host.images()[image.manifest]
+    side.host.await_complete(image)
+    side.containerd.remove_all()
 
 
 @as_on_overlayfs

@@ -68,6 +68,10 @@ package final class DownloadEngine: Sendable {
         }
     }
 
+    func waitUntilNeeded(_ layer: Digest) async throws {
+        guard await changes.wait(until: { queue.isNeeded(layer) }) else { throw CancellationError() }
+    }
+
     private func update(_ change: (inout DownloadQueue) -> Void) {
         state.withLock { change(&$0) }
         changes.wake()

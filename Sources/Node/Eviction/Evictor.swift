@@ -161,9 +161,7 @@ package struct Evictor {
         // Another image may have come meanwhile.
         let alone: [BlobKey] = withdraw(keys, of: digest)
         dependencies.cluster?.images.part(digest, alone: alone)
-        table.states[digest] = nil
-        table.retained.remove(digest)
-        table.withheld.remove(digest)
+        table.apply(.removed, to: digest)
         await recorder.attempt { try await $0.remove(digest) }
         await removeFiles(of: digest, keys)
     }
@@ -246,8 +244,10 @@ package struct Evictor {
         guard locks.held[digest] == nil, try await dependencies.catalogue.image(digest)?.isPinned != true else {
             return nil
         }
-        if table.withShare.contains(digest) {
-            if !table.isMounted(digest), table.retained.insert(digest).inserted { await kept.tell() }
+        if kept.shares.contains(digest) {
+            if table.isMounted(digest) || table.retained.contains(digest) { return nil }
+            table.apply(.retained, to: digest)
+            await kept.tell()
             return nil
         }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError
@@ -256,6 +256,12 @@ package struct Evictor {
             // A container that still runs uses the image's file system. A later collection removes the image.
             return nil
         }
+    }
+
+    /// Removes, retains or keeps an image that containerd has removed.
+    package func noteRemovedByContainerd(_ digest: Digest) async throws {
+        _ = try await removeIfUnused(digest)
+        table.apply(.kept, to: digest)
     }
 
     /// Removes an image if the node has it only as a holder.

@@ -16,6 +16,8 @@ package final class KeptImages {
     private let table: ImageTable
     private let locks: ImageLocks
     private let preheat: PreheatHolds
+    /// The images of which a holder has a share, including the node's own.
+    package var shares: Set<Digest> = []
     /// The last list, and the connection that has taken it.
     private var told: (connection: UInt64, images: Set<Digest>, withheld: Set<Digest>)?
     private var lastCall: Task<Void, Never>?
@@ -38,7 +40,7 @@ package final class KeptImages {
         let list = ReleasedWithheldList(directory: stateDirectory + "/agent")
         released = list
         guard let retained: Set<Digest> = await dependencies.disk.run({ list.retained() }) else { return }
-        table.retained.formUnion(retained)
+        for image in retained { table.apply(.retained, to: image) }
         saved = .retained(retained)
     }
 
@@ -47,7 +49,7 @@ package final class KeptImages {
         guard !knowsMarkers else { return }
         var withheld: Set<Digest>? = try await dependencies.gate.withheldImages()
         if withheld == nil, saved != nil { withheld = await dependencies.disk.run { [released] in released?.others() } }
-        table.withheld = withheld ?? Set(images.map(\.manifest))
+        for image in withheld ?? Set(images.map(\.manifest)) { table.apply(.marked, to: image) }
         knowsMarkers = true
     }
 
@@ -84,9 +86,9 @@ package final class KeptImages {
             try await dependencies.catalogue.pinnedImages()
         }
         guard let pinned, let gate = dependencies.gate.current, knowsMarkers else { return }
-        table.withheld = table.withheld.subtracting(pinned).filter { !table.isMounted($0) }
-        let fetched: [Digest] = locks.held.keys.filter { table.states[$0]?.info.isPartial == false }
-        let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(table.withShare)
+        for image in table.states.images(in: .withheld).intersection(pinned) { table.claim(image) }
+        let fetched: [Digest] = locks.held.keys.filter { table.status(of: $0).isWhole }
+        let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(shares)
         let withheld: Set<Digest> = table.possiblyRetained.filter { !isPublic($0) }
         await save(withheld.isSubset(of: table.retained) ? .retained(withheld) : .unknown)
         guard told?.connection != gate.number || told?.images != images || told?.withheld != withheld else { return }

@@ -121,7 +121,7 @@ package final class ImageService: Sendable {
         guard settings.cluster.retainBytes > 0 else { return }
         // An agent without peers, such as the standby agent, keeps the share for the next one.
         let ledger: RetentionLedger = await dependencies.disk.run { .read(RetentionLedger.path(in: settings)) }
-        table.withShare = Set(ledger.images.map(\.manifest))
+        evictor.kept.shares = Set(ledger.images.map(\.manifest))
     }
 
     /// Applies the settings that an operator may change while chunkd runs.
@@ -155,6 +155,6 @@ package final class ImageService: Sendable {
         await sweeper.sweepIfDue(evictor)
         await pulls.maintain()
         await stranded.report()
-        await sync.retryUnserved()
+        await sync.retryRefused()
     }
 }

@@ -40,9 +40,9 @@ package final class Hydrator {
 
     /// Starts to fetch the rest of a mounted image, unless that is under way or the image is complete.
     package func start(_ digest: Digest) {
-        guard let state = table.states[digest], let delay = delay(state), state.info.mounted,
-            state.isDescribed,
-            jobs[digest] == nil,
+        // A pull that containerd has not finished may have been canceled.
+        guard case .served(let role) = table.status(of: digest), role.isMounted, role != .pulling,
+            let state = table.states[digest], let delay = delay(state), jobs[digest] == nil,
             state.info.blobs.contains(where: { !$0.fullyCached && $0.residentCount < $0.chunkCount })
         else { return }
         jobs[digest] = fetchQueue.hydrate(state.keys, after: delay)

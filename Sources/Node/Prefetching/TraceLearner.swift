@@ -155,7 +155,9 @@ package final class TraceLearner {
     /// The handles of the complete layers of an image for containers, whose reads the gate must search for. Layers
     /// that other images have are left out, since their page cache also shows what those have read.
     func pulledLayers(of manifest: ResolvedManifest) -> [UInt32] {
-        guard let state = table.states[manifest.digest], state.info.isPartial else { return [] }
+        guard let state = table.states[manifest.digest], table.status(of: manifest.digest).isOnlyLayers else {
+            return []
+        }
         return state.info.blobs.filter {
             $0.residentCount == $0.chunkCount && table.states.images(withHandle: $0.handle).count == 1
         }.map(\.handle)

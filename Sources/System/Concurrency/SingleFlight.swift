@@ -11,6 +11,7 @@ package final class SingleFlight<Key: Hashable & Sendable, Value: Sendable>: Sen
             /// Callers that have stopped waiting.
             var departures: Int = 0
             var task: Task<Void, Never>?
+            var isAbandoned: Bool = false
         }
 
         private let state: Mutex<State> = Mutex(State())
@@ -44,8 +45,26 @@ package final class SingleFlight<Key: Hashable & Sendable, Value: Sendable>: Sen
             return nil
         }
 
+        /// Whether it has had callers, and all have left.
+        package var isDeserted: Bool { state.withLock { $0.waiting == 0 && $0.departures > 0 } }
+
         /// Cancels the operation. Its callers get whatever it then returns or throws.
         package func cancel() { state.withLock { $0.task }?.cancel() }
+
+        /// Runs `body`, which waits for this flight. If the caller is cancelled and nobody else waits, the operation is
+        /// cancelled at once. Nil if another caller has just done that, so that this one has to begin a new flight.
+        package func attend<Outcome>(_ body: (Flight) async throws -> Outcome) async throws -> Outcome? {
+            do { return try await body(self) } catch {
+                let (isLast, isAbandoned) = state.withLock { state in
+                    let isLast = Task.isCancelled && state.waiting == 0
+                    if isLast { state.isAbandoned = true }
+                    return (isLast, state.isAbandoned)
+                }
+                if isLast { cancel() }
+                if isAbandoned, !Task.isCancelled { return nil }
+                throw error
+            }
+        }
 
         private func depart() {
             let departures: Int? = state.withLock { state in

@@ -32,7 +32,9 @@ struct PullTableTests {
         #expect(
             table.ended(at: Monotonic(nanoseconds: 99)) == [] && table.ended(at: Monotonic(nanoseconds: 101)) == [first]
         )
+        #expect(table.isUnfinished(first))
         table.add(fileSystem: one.diffID, of: one.chain)
+        #expect(!table.isUnfinished(first))
         #expect(table.ended(at: Monotonic(nanoseconds: 99)) == [first])
         table.end(first)
         #expect(table.pendingLayers == [] && table.layersInUse(of: first) == [one], "containerd unpacked the base")

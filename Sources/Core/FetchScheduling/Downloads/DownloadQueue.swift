@@ -123,6 +123,9 @@ package struct DownloadQueue: Sendable {
         max(own, waiters[layer]?.max() ?? own)
     }
 
+    /// Whether any pull needs the layer.
+    package func isNeeded(_ layer: Digest) -> Bool { waiters[layer] != nil }
+
     /// Whether a pod or a mount waits for a download of this blob.
     package func isAwaited(blob: Digest) -> Bool {
         (running + waiting).contains { $0.blob == blob && !priority(of: $0).isBackground }

@@ -73,9 +73,10 @@ struct ImageReports {
             known[diffID] = .some(blob)
             return blob
         }
+        let isUnfinished = store.pulls.table.withLock { $0.isUnfinished(digest) }
         return GateProtocol.ImageInfo(
             manifest: digest, mounted: true, tainted: isTainted(layers, found), bootstrapSize: 0,
-            path: store.directory.view(digest), blobs: found.map(info))
+            path: isUnfinished ? "" : store.directory.view(digest), blobs: found.map(info))
     }
 
     private func isTainted(_ layers: [PullTable.Layer], _ blobs: [Blob]) -> Bool {

@@ -143,11 +143,16 @@ struct Pulls {
         counters.add(.releasedBytes, freed ?? 0)
     }
 
-    /// Runs `body`, and tells chunkd of those images whose layers it has changed.
+    /// Runs `body`, and tells chunkd of those images whose layers it has changed, or whose pull it has finished.
     private func changing(_ manifests: some Collection<Digest>, _ body: () -> Void) {
-        let before: [[PullTable.Layer]?] = table { manifests.map($0.layersInUse) }
+        func state(of manifest: Digest) -> ([PullTable.Layer]?, Bool) {
+            let (layers, isUnfinished) = table { ($0.layersInUse(of: manifest), $0.isUnfinished(manifest)) }
+            // The report of a whole image does not show that.
+            return (layers, isUnfinished && (try? store.records.path(of: manifest)) == nil)
+        }
+        let before = manifests.map(state)
         body()
-        for (manifest, layers) in zip(manifests, before) where table({ $0.layersInUse(of: manifest) }) != layers {
+        for (manifest, old) in zip(manifests, before) where state(of: manifest) != old {
             outbox.send(.image(reports.state(of: manifest)))
         }
     }

@@ -34,6 +34,9 @@ struct PullTable {
     func isPending(_ manifest: Digest) -> Bool { pending[manifest] != nil }
     func hasLastLayer(_ manifest: Digest) -> Bool { pulls[manifest]?.last.flatMap { snapshots[$0.chain] } != nil }
 
+    /// Whether containerd has yet to take the last layer of a pending pull.
+    func isUnfinished(_ manifest: Digest) -> Bool { isPending(manifest) && !hasLastLayer(manifest) }
+
     /// The layers that containerd has of an image, or is about to get; nil if there is no such pull.
     func layersInUse(of manifest: Digest) -> [Layer]? {
         pulls[manifest]?.filter { isPending(manifest) || snapshots[$0.chain] != nil }

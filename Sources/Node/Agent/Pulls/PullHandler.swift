@@ -44,7 +44,8 @@ final class PullHandler: Sendable {
     private let mirrorsEveryRegistry: Bool
     private let metrics: AgentMetrics
     private let logger: Logger
-    /// A download outlives its last request by a minute, so that a retry by the kubelet continues it.
+    /// A download outlives its last request by a minute, since containerd asks for one layer after the other. That of an
+    /// OCI image ends at once if the request is cancelled.
     private let downloads: SingleFlight<String, Void> = SingleFlight(idleTimeout: .seconds(60))
     /// The end of the pause after Docker Hub's last 429.
     private let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
@@ -100,6 +101,7 @@ final class PullHandler: Sendable {
                 return nil
             }
         } catch {
+            if Task.isCancelled { metrics.pulls.abandon(reference.canonical, request.manifestDigest) }
             try Task.checkCancellation()
             return await result(after: error, kind, request, reference)
         }
@@ -140,7 +142,15 @@ final class PullHandler: Sendable {
         }
         if facts.isNative {
             // Each name has its own flight, since it has to be recorded.
-            try await downloads.run("\(name) \(manifest.digest)", work)
+            let key = "\(name) \(manifest.digest)"
+            // Its metadata cannot be resumed, so that download goes on for a retry. A mount would download the rest.
+            try await downloads.run(key) { [self] in
+                let wasMounted = await images.table.isMounted(manifest.digest)
+                try await work()
+                if !wasMounted, downloads.running[key]?.isDeserted == true {
+                    _ = try await images.evictor.close(manifest.digest)
+                }
+            }
             return .full
         }
         guard let wait else {
@@ -158,7 +168,10 @@ final class PullHandler: Sendable {
         let download: SingleFlight<String, Void>.Flight =
             lower.lazy.compactMap { running[key(from: $0)] }.first
             ?? downloads.begin(key(from: request.fromChain), work).flight
-        return try await follow(download, of: manifest, until: request.chain == nil ? request.fromChain : nil, wait)
+        let stage = try await download.attend {
+            try await follow($0, of: manifest, until: request.chain == nil ? request.fromChain : nil, wait)
+        }
+        return if let stage { stage } else { try await mount(manifest, name: name, request, facts, wait) }
     }
 
     /// Waits until the download ends, containerd can have the layer `chain`, or the caller leaves.

@@ -62,7 +62,11 @@ struct ReadDiagnostics {
         if kind == "image", let image, await !images.table.retained.contains(image.digest) {
             reply.pull = images.dependencies.reports.layers(of: image)
             reply.recentPull = recentPull { $0.manifestDigest == image.digest }
-            if await images.queries.hasOnlyLowerLayers(image.digest) { reply.lowerLayersOnly = true }
+            if let info = infos.first(where: { $0.manifest == image.digest }),
+                await images.queries.hasOnlyLowerLayers(info)
+            {
+                reply.lowerLayersOnly = true
+            }
         }
         return reply
     }

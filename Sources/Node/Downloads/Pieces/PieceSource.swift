@@ -27,6 +27,8 @@ package struct PieceSource: Sendable {
     /// Whether a piece of a large blob of this pull has arrived.
     package let hasBegun: Monitor<Bool> = Monitor(false)
     private var isForOthers: Bool = false
+    /// If set, no piece is requested while none of this engine's pulls needs the layer.
+    private var pulls: DownloadEngine?
     /// The mirror's clients get the pieces as they arrive, and `OriginPace` decides how long peers are waited for.
     package var isForMirror: Bool = false
     /// Gets the size of each piece that was sent to a peer.
@@ -55,6 +57,13 @@ package struct PieceSource: Sendable {
         return copy
     }
 
+    /// This source for a download that outlives its pull.
+    package func pausing(withoutPullOf engine: DownloadEngine) -> PieceSource {
+        var copy = self
+        copy.pulls = engine
+        return copy
+    }
+
     /// Whether a pod or a mount on this node waits for the blob. Otherwise a temporary copy of it is optional data.
     func isAwaited(_ blob: Digest) -> Bool {
         !isForOthers && !priority.isBackground || engine.queue.isAwaited(blob: blob)
@@ -67,6 +76,7 @@ package struct PieceSource: Sendable {
 
     /// Waits until a piece may be requested.
     package func admit(_ bytes: UInt64, of layer: Digest) async throws {
+        try await pulls?.waitUntilNeeded(layer)
         if try await engine.admitPiece(of: layer, at: priority) == .preheat { try await checkRoom?(bytes) }
     }
 

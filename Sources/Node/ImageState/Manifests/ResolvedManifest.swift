@@ -155,6 +155,18 @@ package struct ResolvedManifest: Sendable {
         return (devices.map(\.layer) + empty).filter { !$0.isFile }
     }
 
+    /// Whether the gate has only layers of the image, and not those up to the last. Layers without file data have no blob,
+    /// and neither have those that containerd unpacked further down.
+    package func lacksUpperLayers(in info: GateProtocol.ImageInfo) -> Bool {
+        guard info.isPartial else { return false }
+        let blobs = Set(info.blobs.map(\.digest))
+        func isHere(_ layer: OCIImage.Layer) -> Bool {
+            blobs.contains(layer.diffID) || indexes[layer.diffID].map { $0 == nil } == true
+        }
+        let top = allLayers.firstIndex { $0.diffID == info.blobs.last?.digest } ?? allLayers.firstIndex(where: isHere)
+        return !allLayers.dropFirst(top ?? 0).allSatisfy(isHere)
+    }
+
     /// The missing layers that are tar archives.
     package var missingDiffIDs: [OCIImage.Layer] { missingLayers.filter { !$0.isFile } }
 

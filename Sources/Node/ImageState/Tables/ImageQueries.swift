@@ -79,6 +79,8 @@ package struct ImageQueries {
     package func summaries(_ images: [GateProtocol.ImageInfo], quarantined: Set<Digest>) async -> [ImageSummary] {
         let records = await recorder.images()
         let byDigest = Dictionary(records.map { ($0.manifest, $0) }, uniquingKeysWith: { first, _ in first })
+        var unfinished: Set<Digest> = []
+        for info in images where await hasOnlyLowerLayers(info) { unfinished.insert(info.manifest) }
         return images.sorted { $0.manifest < $1.manifest }.map { info in
             let record = byDigest[info.manifest]
             var summary = ImageSummary(
@@ -87,15 +89,28 @@ package struct ImageQueries {
                 quarantined: info.blobs.contains { quarantined.contains($0.digest) }, mountPath: info.path,
                 bootstrapBytes: info.bootstrapSize, blobs: info.blobs.map(Self.summary),
                 lastUsedUnixSeconds: record?.lastUsed)
-            if hasOnlyLowerLayers(info.manifest) { summary.lowerLayersOnly = true }
+            if unfinished.contains(info.manifest) { summary.lowerLayersOnly = true }
             return summary
         }
     }
 
-    /// Whether a pull for containers is still downloading the upper layers, or has ended without them.
-    package func hasOnlyLowerLayers(_ image: Digest) -> Bool {
-        table.unfinished.contains(image) && table.states[image]?.info.isPartial == true
+    /// Whether containerd lacks the upper layers of an image that is here only for it.
+    /// - Parameter info: it may be newer than the table.
+    package func hasOnlyLowerLayers(_ info: GateProtocol.ImageInfo) async -> Bool {
+        guard info.isPartial, !info.isPendingPull else { return info.isPartial }
+        if let known = table.states[info.manifest], !table.status(of: info.manifest).isListed,
+            known.names == info.blobs.map(\.digest)
+        {
+            return known.lacksUpperLayers
+        }
+        // A manifest that the disk has lost comes from the registry, for which no listing should wait.
+        let manifest = try? await withTimeout(Self.manifestTimeout) { [resolver] in
+            try await resolver.storedManifest(info.manifest)
+        }
+        return manifest?.lacksUpperLayers(in: info) ?? false
     }
+
+    private static let manifestTimeout: Duration = .seconds(2)
 
     private static func summary(_ blob: GateProtocol.BlobInfo) -> BlobSummary {
         BlobSummary(
@@ -109,7 +124,7 @@ package struct ImageQueries {
     /// The path of a file that has data in a chunk; nil when none has, or when that cannot be found out.
     package func file(in chunk: Int, of key: BlobKey) async -> String? {
         // A layer has no file system until containerd takes it.
-        guard let image: Digest = table.states.images(with: key).first(where: { !hasOnlyLowerLayers($0) }),
+        guard let image = table.states.images(with: key).first(where: { table.status(of: $0).role != .pulling }),
             let state = table.states[image]
         else { return nil }
         // A retained image has only a placeholder.

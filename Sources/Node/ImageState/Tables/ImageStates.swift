@@ -1,6 +1,7 @@
 import Catalogue
 import ChunkCore
 import Fetching
+import LinuxSystem
 import OCISpec
 
 /// The state of each image, with indexes by everything that images share. A value.
@@ -15,7 +16,15 @@ package struct ImageStates: Sequence {
         case listed(ManifestListing.Item)
     }
 
+    private struct InvalidChange: Error {
+        let image: Digest
+        let status: ImageStatus
+        let change: ImageStatus.Change
+    }
+
     private var all: [Digest: ImageTable.State] = [:]
+    private var statuses: [Digest: ImageStatus] = [:]
+    private var byRole: SetTable<ImageStatus.Role, Digest> = SetTable()
     private var byKey: SetTable<BlobKey, Digest> = SetTable()
     private var byHandle: SetTable<UInt32, Digest> = SetTable()
     private var uses: [Shared: Int] = [:]
@@ -24,7 +33,7 @@ package struct ImageStates: Sequence {
     private var listings: [Digest: ManifestListing] = [:]
     /// The images whose listings have not been read.
     package private(set) var unlisted: Set<Digest> = []
-    package private(set) var unserved: Set<Digest> = []
+    package private(set) var refused: Set<Digest> = []
     /// It changes with every change of an image's state.
     package private(set) var generation: UInt64 = 0
 
@@ -38,21 +47,50 @@ package struct ImageStates: Sequence {
     var footprint: Int {
         [
             all.count, byKey.count, byHandle.count, uses.count, privateReaders.count, listings.count, unlisted.count,
-            unserved.count,
+            refused.count, statuses.count, byRole.count,
         ].reduce(0, +)
     }
 
+    /// Nil unless the gate has the image. Its status follows each change of `info`.
     package subscript(image: Digest) -> ImageTable.State? {
         get { all[image] }
         set {
+            guard newValue != nil || all[image] != nil else { return }
             index(image, isMember: false)
             all[image] = newValue
             generation += 1
             index(image, isMember: true)
             if newValue == nil { listings[image] = nil }
             if newValue != nil, listings[image] == nil { unlisted.insert(image) } else { unlisted.remove(image) }
-            if newValue?.isUnserved == true { unserved.insert(image) } else { unserved.remove(image) }
+            apply(newValue.map { .reported($0.report) } ?? .removed, to: image)
         }
+    }
+
+    package func status(of image: Digest) -> ImageStatus { statuses[image] ?? .absent }
+    package func images(in role: ImageStatus.Role) -> Set<Digest> { byRole[role] }
+
+    /// A change that is not allowed is logged as an error, and has no effect.
+    package mutating func apply(_ change: ImageStatus.Change, to image: Digest) {
+        let old = status(of: image)
+        guard let new = old.after(change) else {
+            let error = InvalidChange(image: image, status: old, change: change)
+            return ToleratedErrors.note("cannot change the state of an image", error)
+        }
+        guard new != old else { return }
+        if let role = old.role { byRole.set(image, at: role, isMember: false) }
+        if let role = new.role { byRole.set(image, at: role, isMember: true) }
+        if new.isRefused { refused.insert(image) } else { refused.remove(image) }
+        statuses[image] = new == .absent ? nil : new
+        generation += 1
+        if new == .absent { self[image] = nil }
+    }
+
+    /// Forgets all that the gate's next connection reports again.
+    package mutating func disconnect() {
+        let old = self
+        self = ImageStates()
+        (statuses, byRole) = (old.statuses, old.byRole)
+        for image in old.statuses.keys { apply(.disconnected, to: image) }
     }
 
     /// Takes the listing of an image. If it has none, it is read again after the image's next change.

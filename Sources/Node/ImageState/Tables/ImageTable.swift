@@ -7,17 +7,15 @@ import OCISpec
 /// The images that the gate has, as far as the agent knows.
 @ImageActor
 package final class ImageTable {
-    /// The last known state of an image in the gate.
+    /// What is known of an image in the gate, besides its `ImageStatus`.
     package struct State {
         package var info: GateProtocol.ImageInfo
-        /// The names of all its blobs. `info` of an unserved image lacks some blobs.
+        /// The names of all its blobs. `info` of a refused image lacks some blobs.
         package var names: [Digest]
         /// Empty until its manifest has been read.
         package var keys: [BlobKey]
-        /// Whether it is known how to fetch its chunks.
-        package var isDescribed: Bool
-        /// Whether its readers are refused, since it is not known how to fetch its chunks.
-        package var isUnserved: Bool = false
+        /// Whether its manifest has layers above those of `info`.
+        package let lacksUpperLayers: Bool
         /// The best of its repositories; nil until its manifest has been read.
         package var repository: Reference?
         /// Whether it is known to be shared with every node of the cluster.
@@ -27,8 +25,14 @@ package final class ImageTable {
 
         var hasPrivateReaders: Bool { info.mounted && !isPublic }
 
-        package init(info: GateProtocol.ImageInfo, keys: [BlobKey] = [], isDescribed: Bool = false) {
-            (self.info, self.keys, self.isDescribed, names) = (info, keys, isDescribed, info.blobs.map(\.digest))
+        var report: ImageStatus.Report {
+            guard info.isPartial else { return .whole(isMounted: info.mounted) }
+            return info.isPendingPull ? .pendingPull : .layers(areAll: !lacksUpperLayers)
+        }
+
+        package init(info: GateProtocol.ImageInfo, keys: [BlobKey] = [], lacksUpperLayers: Bool = false) {
+            (self.info, self.keys, names) = (info, keys, info.blobs.map(\.digest))
+            self.lacksUpperLayers = lacksUpperLayers
         }
     }
 
@@ -38,32 +42,26 @@ package final class ImageTable {
     package var states = ImageStates()
     /// Whether it has all images of the gate.
     package var isComplete: Bool = false
-    /// The images that the gate withheld when this agent began, and that the node has not used since. They are hidden
-    /// like retained ones, even if no ledger says that they are retained.
-    package var withheld: Set<Digest> = []
-    /// The images that this node has only as a holder.
-    package var retained: Set<Digest> = []
-    /// The images of which it holds a share, including its own. They stay when containerd removes them.
-    package var withShare: Set<Digest> = []
-    /// The images that containerd was last known to have. A holder's ledger keeps them across a restart.
-    package var inContainerd: Set<Digest> = []
-    /// The images that were opened with their lower layers during a pull, and have not got the others since.
-    package var unfinished: Set<Digest> = []
 
     package nonisolated init() {}
 
-    package var possiblyRetained: Set<Digest> { retained.union(withheld) }
+    package func status(of digest: Digest) -> ImageStatus { states.status(of: digest) }
+    package func apply(_ change: ImageStatus.Change, to digest: Digest) { states.apply(change, to: digest) }
+
+    package var retained: Set<Digest> { states.images(in: .retained) }
+    package var possiblyRetained: Set<Digest> { retained.union(states.images(in: .withheld)) }
 
     /// Whether it is a private image that the node may only retain, and for another repository.
     package func hides(_ digest: Digest, from repository: String) -> Bool {
-        guard retained.contains(digest) || withheld.contains(digest) else { return false }
+        guard [.retained, .withheld].contains(status(of: digest).role) else { return false }
         return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
     }
 
     /// Makes an image the node's own. Returns whether it was retained or withheld.
     @discardableResult
     package func claim(_ digest: Digest) -> Bool {
-        [retained.remove(digest), withheld.remove(digest)].contains(digest)
+        defer { apply(.claimed, to: digest) }
+        return [.retained, .withheld].contains(status(of: digest).role)
     }
 
     package func isMounted(_ digest: Digest) -> Bool { states[digest]?.info.mounted == true }
@@ -103,4 +101,9 @@ package final class ImageTable {
         }
         return areAllRead
     }
+}
+
+extension GateProtocol.ImageInfo {
+    /// Whether containerd has yet to take the last layer of a pull. The gate has no view of the image until then.
+    package var isPendingPull: Bool { isPartial && path.isEmpty }
 }

@@ -120,8 +120,8 @@ package final class PullCoordinator {
                 // containerd has removed the lower layers of a pull that was cancelled, and this is its retry.
                 pulled = try await download(await puller.loader.located(indexed), name: name)
             }
+            try Task.checkCancellation()
             try await opener.mount(pulled: pulled, name: name)
-            opener.table.unfinished.remove(manifest.digest)
         }
     }
 
@@ -168,11 +168,6 @@ package final class PullCoordinator {
     private func provide(_ layers: Range<Int>, of manifest: ResolvedManifest, name: String) async throws {
         let lower: ResolvedManifest = await puller.loader.located(manifest).forContainers(layers)
         guard lower.missingLayers.isEmpty else { return }
-        let table: ImageTable = opener.table
-        if table.states[manifest.digest] == nil {
-            table.unfinished = table.unfinished.filter { table.states[$0] != nil || opener.locks.held[$0] != nil }
-            table.unfinished.insert(manifest.digest)
-        }
         try await opener.mount(pulled: lower, name: name)
         provided[Self.key(manifest), default: []].formUnion(manifest.image.chains[layers])
     }

@@ -144,7 +144,7 @@ package struct ImageOpener {
     package func reopen(_ stored: ResolvedManifest) async throws -> (ResolvedManifest, GateProtocol.ImageInfo) {
         let found: (ResolvedManifest, GateProtocol.ImageInfo)? = try await locks.exclusively(stored.digest) {
             guard let opened = try await dependencies.gate.find(stored.digest) else {
-                if table.states[stored.digest]?.info.isPartial == false { return nil }
+                if table.status(of: stored.digest).isWhole { return nil }
                 throw AgentError(.notFound, "image \(stored.digest) was removed")
             }
             return opened.info.isPartial ? try await follow(opened, stored) : nil
@@ -171,7 +171,7 @@ package struct ImageOpener {
 
     /// Makes an image independent of containerd's snapshots, which may take layers that containerd has unpacked.
     package func makeComplete(_ digest: Digest) async throws {
-        guard table.states[digest]?.info.isPartial == true else { return }
+        guard table.status(of: digest).isOnlyLayers else { return }
         _ = try await open(try await resolver.storedManifest(digest).scoped(to: nil), name: nil, mount: false)
     }
 
@@ -185,7 +185,7 @@ package struct ImageOpener {
         evictor.forgetBlobs(of: manifest.digest, but: manifest.keys)
         await peers.join(manifest, isMounting: false)
         let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
-        try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
+        try await adopt(opened, as: manifest, isServed: true, pulled: blobs)
         describe(blobs, isMounted: true)
         noteOrigin(of: manifest)
         pulls.update()
@@ -289,7 +289,7 @@ package struct ImageOpener {
                 // Only now, since containers may be reading layers that the request does not name.
                 if known?.isPartial == true { evictor.forgetBlobs(of: manifest.digest, but: manifest.keys) }
                 do throws(AgentError) {
-                    try await adopt(opened, manifest.keys, isDescribed: true, pulled: blobs)
+                    try await adopt(opened, as: manifest, isServed: true, pulled: blobs)
                     break
                 } catch {
                     tries += 1
@@ -415,9 +415,19 @@ package struct ImageOpener {
     /// gate has been replaced since it sent them.
     /// - Parameter pulled: those that are new to the node count as bytes of a plain pull.
     func adopt(
-        _ opened: GateClient.Opened, _ keys: [BlobKey], isDescribed: Bool, pulled: [BlobParts] = []
+        _ opened: GateClient.Opened, as manifest: ResolvedManifest, isServed: Bool, pulled: [BlobParts] = []
     ) async throws(AgentError) {
-        let info = opened.info
+        let state = ImageTable.State(
+            info: opened.info, keys: manifest.keys, lacksUpperLayers: manifest.lacksUpperLayers(in: opened.info))
+        try await attach(state, on: opened.connection, .loaded(isServed: isServed), pulled: pulled)
+    }
+
+    /// The same for blobs under any keys.
+    func attach(
+        _ state: ImageTable.State, on connection: GateConnection, _ change: ImageStatus.Change,
+        pulled: [BlobParts] = []
+    ) async throws(AgentError) {
+        let (info, keys) = (state.info, state.keys)
         try Self.require(keys, in: info)
         var attachments: [BlobAttachment] = []
         for (blob, key) in zip(info.blobs, keys) {
@@ -428,7 +438,7 @@ package struct ImageOpener {
                 } else if blob.residentCount == 0 {
                     [UInt8](repeating: 0, count: size)
                 } else {
-                    try await dependencies.gate.residency(blob.handle, on: opened.connection)
+                    try await dependencies.gate.residency(blob.handle, on: connection)
                 }
             attachments.append(
                 BlobAttachment(
@@ -436,12 +446,13 @@ package struct ImageOpener {
                     residency: bits))
         }
         // There is no `await` from here on.
-        guard dependencies.gate.current === opened.connection else { throw GateConnection.unavailable }
+        guard dependencies.gate.current === connection else { throw GateConnection.unavailable }
         var counted: Set<BlobKey> = []
         for blob in pulled where !table.states.has(.name(blob.key.blob)) && counted.insert(blob.key).inserted {
             dependencies.metrics.plainPullBytes.increment(by: min(blob.description.stored.size, 1 << 50))
         }
-        table.states[info.manifest] = ImageTable.State(info: info, keys: keys, isDescribed: isDescribed)
-        dependencies.fetchQueue.post(.attach(connection: opened.connection.number, attachments))
+        table.states[info.manifest] = state
+        table.apply(change, to: info.manifest)
+        dependencies.fetchQueue.post(.attach(connection: connection.number, attachments))
     }
 }

@@ -35,7 +35,7 @@ package final class StrandedImages {
     package func all() async -> [StrandedImage] {
         let lost: [BlobKey: Loss] = await dependencies.fetchQueue.lost()
         var found: [StrandedImage] = []
-        let suspects: Set<Digest> = table.states.unserved.union(space.tooLarge.keys)
+        let suspects: Set<Digest> = table.states.refused.union(space.tooLarge.keys)
             .union(lost.keys.flatMap(table.states.images(with:)))
         for digest in suspects.sorted() {
             guard let state: ImageTable.State = table.states[digest], state.info.mounted,
@@ -49,7 +49,7 @@ package final class StrandedImages {
     }
 
     private func reason(_ digest: Digest, _ state: ImageTable.State, _ lost: [BlobKey: Loss]) -> String? {
-        if state.isUnserved { return "its origin or its chunk indexes cannot be loaded" }
+        if table.status(of: digest).isRefused { return "its origin or its chunk indexes cannot be loaded" }
         for key in state.keys {
             switch lost[key] {
             case .refused:

@@ -190,7 +190,7 @@ final class HeldImages {
             // The node has lost the holder role.
             if entry.isVerified, access.isWithheld(image) { entries[image] = nil }
             if entry.obstacle == nil, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
-            if entry.obstacle == nil, table.states[image]?.info.isPartial == true {
+            if entry.obstacle == nil, table.status(of: image).isOnlyLayers {
                 entries[image]?.obstacle = .copying
             }
             if entry.obstacle == .copying, !hasRoom, table.states[image] == nil { entries[image]?.obstacle = .noSpace }
@@ -198,7 +198,9 @@ final class HeldImages {
             if entry.obstacle != nil, entry.offeredAt + Self.lifetime < .now { entries[image] = nil }
         }
         dropReplacedSubsets()
-        table.retained = table.retained.filter { running[$0] != nil || table.states[$0]?.info.mounted == false }
+        for image in table.retained where running[image] == nil && table.states[image] == nil {
+            table.apply(.removed, to: image)
+        }
         for image in overflow() { entries[image] = nil }
         visibility?.offeredAsPublic.withLock { all in
             for image in all.keys where entries[image] == nil && table.states[image] == nil { all[image] = nil }
@@ -222,13 +224,11 @@ final class HeldImages {
         }
     }
 
-    /// Catches up with what containerd has pulled and removed while this process was away.
+    /// Catches up with what containerd has removed while this process was away.
     private func followContainerd() async {
-        table.inContainerd.formUnion(table.retained.filter(table.isMounted))
-        for image in table.inContainerd where table.isComplete && !table.isMounted(image) {
-            await toleratingAbsence("cannot release a removed image") { () async throws -> Void in
-                if table.withShare.contains(image) { _ = try await opener.evictor.removeIfUnused(image) }
-                if !table.isMounted(image) { table.inContainerd.remove(image) }
+        for image in table.states.images(in: .released).intersection(opener.evictor.kept.shares) {
+            await toleratingAbsence("cannot release a removed image") {
+                try await opener.evictor.noteRemovedByContainerd(image)
             }
         }
     }
@@ -296,7 +296,6 @@ final class HeldImages {
 
     private func open(_ entry: Entry) async {
         let image: Digest = entry.offer.manifest
-        if table.states[image]?.info.isPartial == true { table.inContainerd.insert(image) }
         do {
             // The node's own image may have come with a pod's credentials, and its share outlasts that pod.
             if table.states[image]?.info.mounted != false || !table.retained.contains(image) {
@@ -370,7 +369,7 @@ final class HeldImages {
     private func keep(_ share: Share, for entry: Entry) async throws {
         let (image, shares): (Digest, ShareOpener) = (entry.offer.manifest, ShareOpener(opener: opener))
         entries[image]?.offer.isEntrusted = share.entrusted == nil ? nil : true
-        if share.entrusted != nil, table.states[image]?.info.isPartial == false { return }
+        if share.entrusted != nil, table.status(of: image).isWhole { return }
         defer { opening[image] = nil }
         try await opener.space.keepingLayers(of: share.manifest) {
             let found: Share = try await shares.indexed(share) { blobs in
@@ -448,8 +447,8 @@ final class HeldImages {
     /// Without a readable ledger, public images count as this node's own, and are offered as such.
     func restore() async {
         saved = await opener.dependencies.disk.run { [path] in RetentionLedger.read(path) }
-        table.retained = Set(saved.retained)
-        table.inContainerd.formUnion(saved.inContainerd ?? [])
+        for image in saved.retained { table.apply(.retained, to: image) }
+        for image in saved.inContainerd ?? [] { table.apply(.takenByContainerd, to: image) }
         for (hex, bits) in saved.claims { if let id = Digest(hex: hex) { claims[id] = bits } }
         for offer in saved.images {
             guard let repository = offer.repository, opener.peers.policy.policy(of: repository) != .none else {
@@ -464,13 +463,13 @@ final class HeldImages {
             if let whole: Digest = offer.subsetOf { subsets[whole] = offer.manifest }
             if offer.isPublic == true { visibility?.offeredAsPublic.withLock { $0[offer.manifest] = repository } }
         }
-        table.withShare = Set(entries.keys)
+        opener.evictor.kept.shares = Set(entries.keys)
     }
 
     func save() async {
         let ledger = RetentionLedger(
             images: offers.values.sorted { $0.manifest < $1.manifest }, retained: table.retained.sorted(),
-            inContainerd: table.inContainerd.sorted(),
+            inContainerd: table.states.images(in: .inContainerd).union(table.states.images(in: .released)).sorted(),
             claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value })
         guard ledger != saved else { return }
         await tolerating("cannot save the ledger of retention") { () async throws -> Void in

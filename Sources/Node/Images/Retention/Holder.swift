@@ -168,7 +168,7 @@ final class Holder {
         // On a full disk, the kubelet evicts pods unless a removal frees its space at once.
         let kept: Set<Digest> = room > 0 ? Set(images.offers.keys) : []
         // The ledger must know whatever the gate keeps while this process is away.
-        if exchange(&table.withShare, with: kept) != kept { await images.save() }
+        if exchange(&opener.evictor.kept.shares, with: kept) != kept { await images.save() }
         await opener.evictor.kept.tell()
         let hasCopied: Bool = await copy(
             actions.downloads, within: min(room, budget - min(budget, shareBytes)), &planner)

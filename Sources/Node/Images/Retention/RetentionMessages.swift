@@ -147,7 +147,7 @@ package struct RetentionSummary: Sendable {
 extension ImageTable {
     /// The blobs of an image that have data. Empty until the image has been taken over.
     func retainableBlobs(of image: Digest) -> [(key: BlobKey, layer: RetentionOffer.Layer)] {
-        guard let state = states[image], !state.isUnserved else { return [] }
+        guard let state = states[image], !status(of: image).isRefused else { return [] }
         return zip(state.keys, state.info.blobs).filter { $1.chunkCount > 0 }.map { ($0, RetentionOffer.Layer($0, $1)) }
     }
 }

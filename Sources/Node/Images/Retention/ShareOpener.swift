@@ -86,7 +86,7 @@ struct ShareOpener {
         kinds.access = nil
         let kind: any ImageKind = kinds.of(manifest)
         // The node may pull it meanwhile. A pull for containers would go with its snapshots.
-        var isNeeded: Bool { table.states[image]?.info.isPartial != false }
+        var isNeeded: Bool { !table.status(of: image).isWhole }
         var hasJoined: Bool = false
         do {
             if case .chunkd = manifest.content {
@@ -139,7 +139,7 @@ struct ShareOpener {
     /// The caller holds the image's lock.
     private func store(_ image: AuthorizedImage, _ documents: [File], name: String?) async throws {
         let manifest: ResolvedManifest = image.manifest
-        if image.known == nil { table.retained.insert(manifest.digest) }
+        if image.known == nil { table.apply(.retained, to: manifest.digest) }
         await opener.joinPeers(manifest)
         do {
             if image.known == nil { try await opener.evictor.kept.withhold(manifest.digest) }
@@ -147,7 +147,7 @@ struct ShareOpener {
             let opened: GateClient.Opened = try await opener.space.inGate {
                 try await image.store(in: opener.dependencies.gate, documents, blobs)
             }
-            try await opener.adopt(opened, manifest.keys, isDescribed: true)
+            try await opener.adopt(opened, as: manifest, isServed: true)
             await opener.publish(manifest, blobs, name: name)
         } catch {
             if image.known != nil {

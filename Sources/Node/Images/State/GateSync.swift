@@ -113,9 +113,7 @@ package final class GateSync {
 
     /// Takes over an image with a blob that readers wait for, ahead of its turn. One image is enough to fetch the blob.
     package func takeImage(withHandle handle: UInt32) async {
-        func isOpen(_ digest: Digest) -> Bool {
-            table.states[digest].map { $0.keys.isEmpty && $0.info.mounted && !$0.isUnserved } ?? false
-        }
+        func isOpen(_ digest: Digest) -> Bool { table.status(of: digest).isListed && table.isMounted(digest) }
         guard let gate = dependencies.gate.current, gate.number == connection,
             let digest: Digest = table.states.images(withHandle: handle).first(where: isOpen),
             let info: GateProtocol.ImageInfo = table.states[digest]?.info
@@ -225,22 +223,21 @@ package final class GateSync {
 
     private func dropStates() {
         for digest in table.states.keys { hydrator.stop(digest) }
-        (table.states, table.isComplete) = (ImageStates(), false)
+        table.states.disconnect()
+        table.isComplete = false
     }
 
     /// Takes over one image of the gate. If it is mounted and incomplete, this finds out how to fetch its chunks.
     /// Otherwise the image is only a place to copy chunks from. `record` is its record, if the caller has it.
     private func take(_ image: GateClient.Opened, _ record: CatalogueImage? = nil) async {
         let info = image.info
-        guard connection == image.connection.number, let state: ImageTable.State = table.states[info.manifest],
-            state.keys.isEmpty, !state.isUnserved, state.repository == nil
-        else { return }
+        guard connection == image.connection.number, table.status(of: info.manifest).isListed else { return }
         let isNeeded = Self.isNeeded(info)
         do {
             let manifest = try await resolver.storedManifest(info.manifest, record)
             let blobs: [BlobParts] = isNeeded ? try await opener.kinds.of(manifest).blobs(isNew: false) : []
             opener.describe(blobs, isMounted: true)
-            try await opener.adopt(image, manifest.keys, isDescribed: isNeeded)
+            try await opener.adopt(image, as: manifest, isServed: isNeeded)
             // An image with the same blobs may have been removed meanwhile.
             opener.describe(blobs, isMounted: true)
             opener.noteOrigin(of: manifest)
@@ -274,29 +271,29 @@ package final class GateSync {
         }
     }
 
-    /// Refuses an image's readers at once, so that they do not wait in vain. `retryUnserved` tries the image again.
+    /// Refuses an image's readers at once, so that they do not wait in vain. `retryRefused` tries the image again.
     private func refuse(_ image: GateClient.Opened) async {
         // The index digests are not known. The manifest's digest stands in for them, so that the handles get keys that
         // can be refused.
         // Blobs that another image has are served through that one. If it is still being taken over and fails, it
         // refuses them.
-        if table.states[image.info.manifest]?.keys.isEmpty == true {
-            table.states[image.info.manifest]?.isUnserved = true
-        }
+        if table.status(of: image.info.manifest).isListed { table.apply(.refused, to: image.info.manifest) }
         func serves(_ other: Digest) -> Bool {
-            table.states[other].map { !$0.isUnserved && (!$0.keys.isEmpty || Self.isNeeded($0.info)) } ?? false
+            switch table.status(of: other) {
+            case .idle, .served: true
+            case .listed: table.states[other].map { Self.isNeeded($0.info) } ?? false
+            case .absent, .expected, .refused: false
+            }
         }
         var info = image.info
         info.blobs.removeAll { table.states.images(withHandle: $0.handle).contains(where: serves) }
         let keys = info.blobs.map { BlobKey(blob: $0.digest, index: info.manifest) }
-        let rest = GateClient.Opened(info: info, connection: image.connection)
-        guard
-            await toleratingAbsence(
-                "cannot take over an unserved image", { try await opener.adopt(rest, keys, isDescribed: false) }) != nil
-        else { return }
-        table.states[image.info.manifest]?.isUnserved = true
-        table.states[image.info.manifest]?.names = image.info.blobs.map(\.digest)
-        dependencies.fetchQueue.post(.refuse(keys))
+        var rest = ImageTable.State(info: info, keys: keys)
+        rest.names = image.info.blobs.map(\.digest)
+        await toleratingAbsence("cannot take over an unserved image") { [rest] () async throws -> Void in
+            try await opener.attach(rest, on: image.connection, .refused)
+            dependencies.fetchQueue.post(.refuse(keys))
+        }
     }
 
     /// The repositories, as `HOST[:PORT]/REPOSITORY`, from which an image on this node may still have to be read. Nil
@@ -334,8 +331,8 @@ package final class GateSync {
 
     // MARK: - Reopening
 
-    func retryUnserved() async {
-        for digest in table.states.unserved.sorted() where table.isMounted(digest) {
+    func retryRefused() async {
+        for digest in table.states.refused.sorted() where table.isMounted(digest) {
             guard !locks.isBusy(digest) else { continue }
             await toleratingAbsence("cannot reopen an unserved image") {
                 try await opener.reopen(resolver.storedManifest(digest))
@@ -352,7 +349,8 @@ package final class GateSync {
         var described: Set<String?> = []
         var hasFailed: Bool = false
         for digest in table.states.images(with: key).sorted() {
-            guard let state = table.states[digest], !state.isDescribed, !described.contains(state.repository?.name)
+            guard let state = table.states[digest], !table.status(of: digest).isServed,
+                !described.contains(state.repository?.name)
             else { continue }
             do {
                 try await opener.reopen(try await resolver.storedManifest(digest))
@@ -362,7 +360,7 @@ package final class GateSync {
                 dependencies.logger.error(
                     "a damaged image cannot be fetched again",
                     metadata: ["manifest": "\(digest)", "error": "\(error)"])
-                table.states[digest]?.isUnserved = true
+                if table.states[digest] != nil { table.apply(.refused, to: digest) }
                 hasFailed = true
             }
         }
@@ -390,13 +388,12 @@ package final class GateSync {
                 if info.mounted { try await serveMounted(found) }
                 return true
             }
-            if isHere, info.mounted { table.inContainerd.insert(digest) } else { table.inContainerd.remove(digest) }
             guard isHere else { return }
             if info.mounted {
                 hydrator.hasten(digest)
             } else {
                 evictor.noteUnmounted(digest)
-                _ = try await evictor.removeIfUnused(digest)
+                try await evictor.noteRemovedByContainerd(digest)
             }
         } catch {
             guard let gate = dependencies.gate.current, gate.number == connection, await !hasChanged(info) else {
@@ -410,15 +407,17 @@ package final class GateSync {
     }
 
     private func serveMounted(_ opened: GateClient.Opened) async throws {
-        let (info, state): (GateProtocol.ImageInfo, ImageTable.State?) = (
-            opened.info, table.states[opened.info.manifest]
-        )
-        table.states[info.manifest]?.info.mounted = true
-        let wasRetained: Bool = table.retained.remove(info.manifest) != nil
-        let isCurrent: Bool =
-            info.isPartial && state?.info.isPartial == true && state?.isDescribed == true
-            && state?.names == info.blobs.map(\.digest)
-        if !isCurrent { try await opener.serve(opened, replaysTrace: wasRetained) }
+        let (info, image) = (opened.info, opened.info.manifest)
+        let before = table.status(of: image)
+        if info.isPartial, before.isOnlyLayers, before.isServed, table.states[image]?.names == info.blobs.map(\.digest)
+        {
+            // containerd has finished the pull, or has taken a layer without file data.
+            table.states[image]?.info = info
+            return hydrator.start(image)
+        }
+        table.states[image]?.info.mounted = true
+        try await opener.serve(opened, replaysTrace: before.role == .retained)
+        table.apply(.takenByContainerd, to: image)
     }
 
     private func findOrForget(_ digest: Digest) async throws -> GateClient.Opened? {

@@ -146,8 +146,8 @@ package struct LayerPuller: Sendable {
         }
     }
 
-    /// Brings one layer, or waits for it when it is on its way already. It goes on coming when this call is cancelled,
-    /// so that a command that is repeated finds more of it here.
+    /// Brings one layer, or waits for it when it is on its way already. When this call is cancelled, the download pauses,
+    /// so that a pull that is repeated soon continues it.
     /// - Parameter siblings: all layers of the pull.
     private func pull(
         _ layer: OCIImage.Layer, among siblings: [Digest], of origins: [PieceSource], _ routes: DownloadContext,
@@ -161,7 +161,10 @@ package struct LayerPuller: Sendable {
             defer { shared?.end() }
             let entry = source.download(layer.diffID, blob: layer.descriptor.digest, isFile: false)
             try await LargeWindow.claiming(for: source.origin.name) { window in
-                try await engine.writing(entry) { try await fetch(layer, of: origins, routes, window, progress) }
+                try await engine.writing(entry) {
+                    let pausing = origins.map { $0.pausing(withoutPullOf: engine) }
+                    try await fetch(layer, of: pausing, routes, window, progress)
+                }
             }
         }
         let silence: SilenceWatch? = source.fetcher.silence

@@ -17,6 +17,7 @@ struct AgentClient: Sendable {
         case unavailable(String)
         /// chunkd does not answer, or its registry does not allow it to see what the image is.
         case undecided(String)
+        case cancelled
     }
 
     /// The last line of a streamed response.
@@ -45,7 +46,7 @@ struct AgentClient: Sendable {
                 restarts += 1
                 try? await Task.sleep(for: pause)
             } catch is CancellationError {
-                return .unavailable("the pull was cancelled")
+                return .cancelled
             } catch {
                 return .now() < deadline
                     ? .undecided("chunkd at \(socket.path): \(error): see its log")

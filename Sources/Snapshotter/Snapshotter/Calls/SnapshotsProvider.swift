@@ -20,6 +20,7 @@ struct SnapshotsProvider: Sendable {
             return .success(answer)
         } catch let error as RPCError { return .failure(error) } catch {
             let known = error as? SnapshotError ?? SnapshotError(.unavailable, "\(error)")
+            if known == .cancelled { return .failure(RPCError(known.status, known.message)) }
             if known.code == .unavailable {
                 service.logger.error("a call of the snapshots service failed", metadata: ["error": "\(error)"])
             }

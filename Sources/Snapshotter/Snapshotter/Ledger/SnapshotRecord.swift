@@ -78,6 +78,9 @@ package struct SnapshotError: Error, Equatable, Sendable, CustomStringConvertibl
         case unavailable
     }
 
+    /// The client has left, so nothing has failed.
+    static let cancelled: SnapshotError = SnapshotError(.unavailable, "the pull was cancelled")
+
     package let code: Code
     /// The message: what failed, and what was expected and found.
     package let message: String

@@ -112,7 +112,7 @@ final class LayerReuse: Sendable {
                 return Directory.exists(marker) ? missed : nil
             }
         } while (try? await Task.sleep(for: Self.pollInterval)) != nil
-        return "the pull was cancelled"
+        return SnapshotError.cancelled.message
     }
 
     private func ask(_ request: Request) async -> Answer {

@@ -44,6 +44,7 @@ extension SnapshotService {
     /// Delays or fails a pull whose image could be read only with the credentials of other pulls, which may expire.
     func checkReuse(of record: SnapshotRecord) async throws(SnapshotError) {
         guard let image = record.image, let reason = await reuse?.objection(to: record.name, of: image) else { return }
+        if reason == SnapshotError.cancelled.message { throw .cancelled }
         do throws(SnapshotError) {
             if try await record.isLayer ? host.mountLayers([record.id]) : host.isComplete(image) { return }
         } catch { if error.code != .notFound { throw error } }
@@ -59,6 +60,7 @@ extension SnapshotService {
         // The layer below was unpacked for this very image, so the image was left to containerd already.
         if below.image == nil, LayerTarget(below.labels)?.manifest == target.manifest { return nil }
         do throws(SnapshotError) { return try await take(target) } catch {
+            if error == .cancelled { return nil }
             // The parent came with another image, so containerd may be able to pull this one without chunkd.
             logger.warning(
                 "containerd unpacks an image that chunkd cannot mount",

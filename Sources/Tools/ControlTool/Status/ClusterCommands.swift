@@ -48,7 +48,9 @@ enum ExplainText {
         }
         var lines: [String] = []
         if reply.lowerLayersOnly == true, reply.pull?.contains(where: { $0.method == "containerd" }) != true {
-            lines.append("This node has only the lower layers of \(name). Its pull is still running, or was canceled.")
+            lines.append(
+                "This node has only the lower layers of \(name). Its pull is still running or was canceled, or the "
+                    + "image was removed.")
         } else if let how: String = method(reply) {
             let seconds: Double? = reply.recentPull.flatMap { $0.method == .containerd ? nil : $0.seconds }
             lines.append(
