@@ -106,6 +106,7 @@ step "Start a registry and three nodes, each with containerd and chunkd"
 echo 'snapshotter: {enabled: true}' >"$work/settings.yaml"
 CHUNKD_CLUSTER_DIR=$CLUSTER CHUNKD_PROGRAMS=$PROGRAMS CHUNKD_REGISTRY_TLS=1 CHUNKD_SETTINGS=$work/settings.yaml cluster/up 3
 for node in 1 2 3; do cluster/containerd start "$node" chunkd; done
+say "The nodes have no systemd. CHUNKGATE_DESCRIPTOR_STORE=1 lets them use the engine that they would choose with it."
 password=$(<"$CLUSTER/registry-tls/password")
 mkdir "$work/certs"
 cp "$CLUSTER/registry-tls/ca.crt" "$work/certs/"

@@ -228,7 +228,8 @@ start_registry() {
 start_gate() {
     local options
     read -ra options <<<"$(control "$1" gate-options)"
-    started "n$1/gate" "$PROGRAMS/chunkgate" "${options[@]}" --indexers "$CLUSTER/pki/ca.crt"
+    # chunkgate chooses its engine as it does under systemd. Here, nothing guards the readers if all of it is killed.
+    CHUNKGATE_DESCRIPTOR_STORE=1 started "n$1/gate" "$PROGRAMS/chunkgate" "${options[@]}" --indexers "$CLUSTER/pki/ca.crt"
     until_true 20 "chunkgate of node $1 does not start" test -S "$(node_directory "$1")/run/gate.sock"
 }
 

@@ -273,7 +273,7 @@ struct SupervisorTests {
     func aStartThatTheKernelRefusesSaysWhatToChange() throws {
         func start(_ state: String, _ prefix: String...) throws -> Command.Output {
             let arguments = ["--state-dir", state, "--run-dir", scratch.appending("run"), "--agent-user", ""]
-            let words = prefix + [Programs.path("chunkgate")] + arguments
+            let words = ["env", "CHUNKGATE_DESCRIPTOR_STORE=1"] + prefix + [Programs.path("chunkgate")] + arguments
             return try Command(words[0], Array(words.dropFirst())).run()
         }
         let crowded = try start(

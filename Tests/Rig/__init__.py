@@ -31,6 +31,8 @@ if CONTAINERD:
 # The engine of chunkgate is a parameter of the whole run.
 for variable in [name for name in os.environ if name.startswith("CHUNKD_") and name != "CHUNKD_ENGINE"]:
     del os.environ[variable]
+# chunkgate chooses its engine as it does under systemd.
+os.environ["CHUNKGATE_DESCRIPTOR_STORE"] = "1"
 
 
 class Failed(Exception):

@@ -123,7 +123,9 @@ class Host:
                 "chunksnap": [*self.text("snapshot-options").split(), "--user", user], "chunkd": ["--config", self.config]}
 
     def begin(self, daemon: str) -> None:
-        self.processes[daemon] = rig.Process(self.command(daemon, *self.arguments[daemon]), self.directory / f"{daemon}.log")
+        # A node whose settings name an engine, even `auto`, gets what a host without systemd gets.
+        plain = ["env", "-u", "CHUNKGATE_DESCRIPTOR_STORE"] if "engine" in self.settings.get("gate", {}) else []
+        self.processes[daemon] = rig.Process([*plain, *self.command(daemon, *self.arguments[daemon])], self.directory / f"{daemon}.log")
 
     def start(self, *daemons: str) -> None:
         for daemon in daemons:

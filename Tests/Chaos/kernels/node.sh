@@ -41,8 +41,9 @@ start() {
     start_agent
 }
 start_gate() {
+    # The guest has no systemd. With the variable, `auto` depends only on the kernel.
     # shellcheck disable=SC2046  # options are words
-    chunkgate $(chunkctl gate-options) >>/t/gate.log 2>&1 &
+    CHUNKGATE_DESCRIPTOR_STORE=1 chunkgate $(chunkctl gate-options) >>/t/gate.log 2>&1 &
     gate=$!
 }
 start_agent() {

@@ -97,6 +97,8 @@ package final class ProcessFixture: Sendable {
 
         var merged = ["PATH": try Programs.searchPath.get(), "LC_ALL": "C"]
         merged["CHUNKD_ENGINE"] = EngineChoice.current
+        // chunkgate chooses its engine as it does under systemd.
+        merged["CHUNKGATE_DESCRIPTOR_STORE"] = "1"
         merged.merge(environment) { $1 }
         let command = ["env", "-C", directory] + command
         var arguments: [UnsafeMutablePointer<CChar>?] = command.map { strdup($0) } + [nil]

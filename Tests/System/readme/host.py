@@ -42,5 +42,5 @@ def append(path: str, text: str) -> None:
 
 def start_services() -> None:
     """Does what the units do. Like systemctl, it returns before chunkd is listening."""
-    for name, command in (("chunkgate", "chunkgate $(chunkctl gate-options)"), ("chunkd", "chunkd")):
+    for name, command in (("chunkgate", "env CHUNKGATE_DESCRIPTOR_STORE=1 chunkgate $(chunkctl gate-options)"), ("chunkd", "chunkd")):
         rig.Process(["env", "-i", f"PATH={ENVIRONMENT['PATH']}", "bash", "-c", f"exec {command}"], WORK / f"{name}.log")
