@@ -42,6 +42,8 @@ extension GateProtocol.Counter {
         case .falseVouchers: "Layers that did not match their signed lazy index. Their images are tainted."
         case .indexerAuthorities: "CAs whose indexers this node trusts."
         case .deviceFiles: "The engine in use: 0 fanotify, 1 fuse, 2 tree, 3 loop."
+        case .engineReason:
+            "Why that engine: 1 auto, 2 configured, 3 inherited, 4 the kernel, 5 no descriptor store, 6 no events."
         case .lostMounts:
             "FUSE mounts lost when all of chunkgate was killed, or their connection aborted. Restart their containers."
         case .kernelDefect: "The kernel's defect: 0 none, 1 short reads, 2 failed reads, 3 untested, 4 skipped events."

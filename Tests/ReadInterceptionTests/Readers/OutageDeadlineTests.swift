@@ -23,7 +23,7 @@ private func second(_ seconds: Double) -> Monotonic { Monotonic(nanoseconds: UIn
         #expect(isOverdue(at: 601))
     }
 
-    @Test mutating func itLapsesWhenChunkdHangs() {
+    @Test mutating func itLapsesUnlessRepeated() {
         extend(at: 100)
         #expect(!isOverdue(at: 129) && isOverdue(at: 131))
     }

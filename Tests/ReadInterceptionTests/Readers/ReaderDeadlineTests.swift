@@ -51,6 +51,32 @@ import Testing
         #expect(isOverdue(since: 0, at: 151))
     }
 
+    private mutating func beat(from first: Double, through last: Double) {
+        for now in stride(from: first, through: last, by: 1) {
+            deadline.noteHeartbeat(at: Self.second(now), nextWithin: 3000)
+        }
+    }
+
+    @Test mutating func heartbeatsDoNotExtendTheShortDeadline() {
+        deadline.agentArrived(at: Self.second(-5))
+        beat(from: -5, through: 30)
+        #expect(isOverdue(since: 0, at: 31))
+    }
+
+    @Test mutating func aChunkdThatHangsIsAwayUntilItsNextHeartbeat() {
+        deadline.agentArrived(at: Self.second(-5))
+        beat(from: -5, through: 20)
+        #expect(!isOverdue(since: 0, at: 31) && !isOverdue(since: 0, at: 119) && isOverdue(since: 0, at: 121))
+        beat(from: 100, through: 129)
+        #expect(!isOverdue(since: 0, at: 129) && isOverdue(since: 0, at: 131))
+    }
+
+    @Test mutating func aChunkdThatHangsOverAndOverDoesNotKeepAReaderForEver() {
+        deadline.agentArrived(at: Self.second(0))
+        for now in stride(from: 0.0, through: 150, by: 5) { beat(from: now, through: now) }
+        #expect(isOverdue(since: 0, at: 151))
+    }
+
     @Test func aClockThatHasJustStartedHoldsNothingAgainstAnybody() {
         #expect(deadline.cutoff(at: Monotonic(nanoseconds: 5)) == Monotonic(nanoseconds: 0))
     }

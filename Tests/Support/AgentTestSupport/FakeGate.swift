@@ -277,6 +277,7 @@ final class FakeGate: Sendable {
             {
                 // A request without a number wants no reply.
                 if case .extendDeadline = request, number == 0 { continue }
+                if case .heartbeat = request { continue }
                 if case .blobFile(let blob) = request,
                     let file = self.state.update({ $0.givesFiles ? $0.blobs[Int(blob)].openFile() : nil })
                 {
@@ -358,7 +359,7 @@ final class FakeGate: Sendable {
             case .keepImages:
                 if state.withheld != nil { state.withheld = files.last }
                 return [Self.refusal(0, "")]
-            case .extendDeadline, .findReads: return [Self.refusal(0, "")]
+            case .extendDeadline, .heartbeat, .findReads: return [Self.refusal(0, "")]
             case .keepPorts:
                 state.ports = files
                 return [(.reply(errno: 0, value: 0, message: ""), true)]

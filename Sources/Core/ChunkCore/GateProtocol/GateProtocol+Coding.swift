@@ -16,6 +16,7 @@ extension GateProtocol {
         case findReads = 50
         case findLease
         case migrateSnapshots = 53
+        case heartbeat = 56
         case helloReply = 64
         case miss, touched, filled, reply, image, end, residencyBits, counters, verified, snapshotMeasured, snapshots,
             blocked
@@ -114,6 +115,9 @@ extension GateProtocol {
             out = header(.extendDeadline, number)
             out.integer(from)
             out.integer(to)
+        case .heartbeat(let milliseconds):
+            out = header(.heartbeat, number)
+            out.integer(milliseconds)
         case .beginLayer(let layer): out = header(.beginLayer, number, layer)
         case .beginFile(let file, let again):
             out = header(.beginFile, number, file.digest)
@@ -218,6 +222,7 @@ extension GateProtocol {
         case .snapshotterHello: request = .snapshotterHello(revision: try reader.u32())
         case .keepPorts: request = .keepPorts
         case .extendDeadline: request = .extendDeadline(from: try reader.u32(), to: try reader.u32())
+        case .heartbeat: request = .heartbeat(nextWithinMilliseconds: try reader.u32())
         case .beginLayer: request = .beginLayer(try reader.sha256())
         case .beginFile:
             let file: FileContent = FileContent(digest: try reader.sha256(), size: try reader.u64())

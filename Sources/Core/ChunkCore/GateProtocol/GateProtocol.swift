@@ -26,6 +26,8 @@ package enum GateProtocol {
     package static let snapshotterRevision: UInt32 = 7
     /// The request number of `hello` from which chunkd accepts images with `Limits.maxFilesPerModel` blobs.
     package static let modelsRevision: UInt32 = 2
+    /// The request number of `hello` from which chunkd sends `heartbeat`.
+    package static let heartbeatRevision: UInt32 = 3
     /// The slot number of a fill that used no slot (`copy`).
     package static let noSlot: UInt32 = .max
 
@@ -236,6 +238,8 @@ package enum GateProtocol {
         // 49 to 51 are retired.
         /// Failed steps after which the worker continued.
         case toleratedErrors = 52
+        /// An `EngineReason`.
+        case engineReason = 56
     }
 
     /// The way by which reads come to the gate.
@@ -359,6 +363,8 @@ package enum GateProtocol {
         /// lapses after one deadline unless it is repeated. → `reply`, if the request has a number; EINVAL when the
         /// gate's deadline is not `from`, or `to` is more than an hour
         case extendDeadline(from: UInt32, to: UInt32)
+        /// chunkd can serve readers. It counts as away if the next one does not come in time. No reply.
+        case heartbeat(nextWithinMilliseconds: UInt32)
         /// Find the chunks of a complete layer that containers have read. → `touched`…, `reply` with the milliseconds
         /// that the search took
         case findReads(blob: UInt32)

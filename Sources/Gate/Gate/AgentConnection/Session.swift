@@ -147,7 +147,7 @@ struct AgentServer: Sendable {
                 socket: socket, arena: arena, slotSize: slotSize, slotCount: slotCount, revision: number,
                 outbox: gate.outbox)
         else { throw SystemError(EPROTO, "gate protocol", "expected hello with a sealed arena") }
-        gate.deadlines.agentArrived()
+        gate.deadlines.agentArrived(sendsHeartbeats: number >= GateProtocol.heartbeatRevision)
         let gap = gate.images.taints.count() > 0
         gate.outbox.send(.helloReply(integrityGap: gap, epoch: gate.epoch), number: session.caller(number))
         for shard in gate.engine.shards { gate.outbox.misses(shard.outstanding) }
@@ -180,6 +180,7 @@ struct AgentServer: Sendable {
         case .extendDeadline(let from, let to):
             let refusal: String? = gate.deadlines.extend(from: Int(from), to: Int(to))
             if number.number != 0 { outbox.send(refusal.map { .refused(EINVAL, $0) } ?? .done(), number: number) }
+        case .heartbeat(let milliseconds): gate.deadlines.noteHeartbeat(nextWithin: Int(milliseconds))
         case .hello: return false
         case .openImage, .openNamed, .openOCIImage, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile, .openPull, .keepImages:

@@ -6,6 +6,7 @@ import Synchronization
 /// frozen cache cannot stop it (docs/internals/kernel.md, law 10).
 final class DeadlineWatch: Sendable {
     private static let tickMilliseconds = 250
+    private static let firstHeartbeatMilliseconds = 500
     private let deadline: Mutex<ReaderDeadline>
     private let kept: KeptExtension
     private let shards: [Shard]
@@ -32,8 +33,17 @@ final class DeadlineWatch: Sendable {
         }
     }
 
-    func agentArrived() { deadline.withLock { $0.agentArrived(at: .now) } }
+    func agentArrived(sendsHeartbeats: Bool) {
+        deadline.withLock { $0.agentArrived(at: .now) }
+        // A chunkd whose fetch engine is stuck still connects to a new worker.
+        if sendsHeartbeats { noteHeartbeat(nextWithin: Self.firstHeartbeatMilliseconds) }
+    }
+
     func agentLeft() { deadline.withLock { $0.agentLeft() } }
+
+    func noteHeartbeat(nextWithin milliseconds: Int) {
+        deadline.withLock { $0.noteHeartbeat(at: .now, nextWithin: milliseconds) }
+    }
 
     /// Lets readers wait `to` milliseconds. Returns the reason for a refusal. A deadline that is not the one in chunkd's
     /// configuration was given to chunkgate itself, and stays in force.
@@ -50,11 +60,11 @@ final class DeadlineWatch: Sendable {
     }
 
     private func denyOverdue(at now: Monotonic) {
-        let (cutoff, isConnected) = deadline.withLock { ($0.cutoff(at: now), $0.isAgentConnected) }
+        let (cutoff, isPresent) = deadline.withLock { ($0.cutoff(at: now), $0.isAgentPresent(at: now)) }
         let denied = shards.reduce(0) { $0 + $1.denyOverdue(parkedBefore: cutoff, now: now) }
         guard denied > 0 else { return }
         log.log(
             .error, "reads denied: no data within the deadline",
-            ["readers": "\(denied)", "chunkd": isConnected ? "connected" : "away"])
+            ["readers": "\(denied)", "chunkd": isPresent ? "connected" : "away"])
     }
 }

@@ -6,10 +6,11 @@ import LinuxSystem
 /// - While chunkd is connected, a reader's time counts from when it began to wait or from chunkd's arrival, whichever
 ///   is later: time without chunkd must not be held against a reader that can now be served.
 /// - While chunkd is away, the longer `away` deadline counts from when the reader began to wait.
+/// - A chunkd whose heartbeat is overdue is away, and arrives again with the next one.
 /// - A chunkd that starts and dies over and over would restart the first count each time. So no reader waits longer
 ///   than both deadlines together.
 /// - While sources are unavailable, chunkd repeats an `Extension`. It counts for as long as a reader could wait that
-///   arrived with it, so it outlasts a restart of chunkd and lapses when chunkd hangs.
+///   arrived with it, so it outlasts a restart of chunkd.
 package struct ReaderDeadline: Sendable {
     /// chunkd's latest request to let readers wait longer.
     package struct Extension: Equatable, Sendable {
@@ -30,6 +31,8 @@ package struct ReaderDeadline: Sendable {
     private let unavailableMilliseconds: Int
     /// The time when the connected chunkd arrived; nil while none is connected.
     private var arrival: Monotonic?
+    /// The time by which its next heartbeat is due; nil if it sends none.
+    private var heartbeatDue: Monotonic?
     package var extended: Extension?
 
     package init(connectedMilliseconds: Int, unavailableMilliseconds: Int) {
@@ -37,10 +40,15 @@ package struct ReaderDeadline: Sendable {
         self.unavailableMilliseconds = unavailableMilliseconds
     }
 
-    package var isAgentConnected: Bool { arrival != nil }
+    package func isAgentPresent(at now: Monotonic) -> Bool { arrival != nil && now <= heartbeatDue ?? now }
 
-    package mutating func agentArrived(at now: Monotonic) { arrival = now }
+    package mutating func agentArrived(at now: Monotonic) { (arrival, heartbeatDue) = (now, nil) }
     package mutating func agentLeft() { arrival = nil }
+
+    package mutating func noteHeartbeat(at now: Monotonic, nextWithin milliseconds: Int) {
+        if !isAgentPresent(at: now) { arrival = now }
+        heartbeatDue = now.adding(milliseconds: milliseconds)
+    }
 
     /// Readers that began to wait before this point have waited too long.
     package func cutoff(at now: Monotonic) -> Monotonic {
@@ -50,7 +58,9 @@ package struct ReaderDeadline: Sendable {
     }
 
     private func usualCutoff(at now: Monotonic) -> Monotonic {
-        guard let arrival else { return now.subtracting(milliseconds: unavailableMilliseconds) }
+        guard let arrival, isAgentPresent(at: now) else {
+            return now.subtracting(milliseconds: unavailableMilliseconds)
+        }
         let recent = now.subtracting(milliseconds: connectedMilliseconds)
         return arrival < recent ? recent : recent.subtracting(milliseconds: unavailableMilliseconds)
     }

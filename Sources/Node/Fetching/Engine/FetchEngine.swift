@@ -41,6 +41,7 @@ package final class FetchEngine {
     private var sources: SourceTable
     private var ranges: RangeRunner
     private var misses: MissTracker
+    private var heartbeat: EngineHeartbeat
     private(set) var bulk: BulkJobs
     private var copies = ResidentCopies()
     private var repairs: Repairs = Repairs()
@@ -73,6 +74,7 @@ package final class FetchEngine {
             arena: arena, limits: settings.slots, decoders: decoders, results: fetchQueue, metrics: metrics,
             logger: logger)
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
+        heartbeat = EngineHeartbeat(deadline: settings.limits.deadline)
         bulk = BulkJobs(
             hydrationRate: settings.hydrationRate, stateDirectory: settings.stateDirectory, metrics: metrics)
         bulk.usesIdleDisk = settings.usesIdleDisk
@@ -94,6 +96,7 @@ package final class FetchEngine {
                 handle(input)
                 if case .stop = input { return }
             }
+            if let gate, let request = heartbeat.beat(at: now) { gate.send(request) }
             if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
             tellDescribed()
             locate()
@@ -114,6 +117,7 @@ package final class FetchEngine {
     private func nextWake() -> Duration? {
         var wake: Duration? = scheduler.nextDeadline
         func consider(_ time: Duration?) { if let time { wake = min(wake ?? time, time) } }
+        if gate != nil { consider(heartbeat.next) }
         consider(ranges.arenaRelease)
         consider(ranges.nextInstallment.map { max($0, now + Self.pollInterval) })
         if settings.limits.outage != nil { consider(misses.nextCheck) }
@@ -123,7 +127,9 @@ package final class FetchEngine {
 
     private func handle(_ input: FetchEventQueue.Input) {
         switch input {
-        case .gateUp(let connection): gate = connection
+        case .gateUp(let connection):
+            gate = connection
+            heartbeat.restart(at: now)
         case .gateDown: noteGateDown()
         case .gate(let number, let event): if number == gate?.number { noteGate(event) }
         case .located(let answers): noteLocated(answers)
@@ -410,7 +416,8 @@ package final class FetchEngine {
     ) {
         misses.noteFailed(key, of: blobTable[key.blob], reason, refusal)
         guard let handle = blobTable[key.blob].handle else { return }
-        let code: UInt32 = reason == .deadline && settings.limits.outage != nil ? UInt32(ETIMEDOUT) : refusal.rawValue
+        let mayWaitLonger = settings.limits.outage != nil || heartbeat.hasHungRecently(at: now)
+        let code: UInt32 = reason == .deadline && mayWaitLonger ? UInt32(ETIMEDOUT) : refusal.rawValue
         gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: code))
     }
 

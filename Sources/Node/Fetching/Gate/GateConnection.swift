@@ -156,7 +156,8 @@ package final class GateConnection: Sendable {
     func sendHello(_ arena: Arena) throws(SystemError) {
         let hello = GateProtocol.Request.hello(slotSize: UInt32(arena.slotSize), slotCount: UInt32(arena.slotCount))
         do throws(SystemError) {
-            try socket.send(GateProtocol.encode(hello, number: GateProtocol.modelsRevision), descriptors: [arena.file])
+            let frame = GateProtocol.encode(hello, number: GateProtocol.heartbeatRevision)
+            try socket.send(frame, descriptors: [arena.file])
         } catch { guard [EPIPE, ECONNRESET].contains(error.errno) else { throw error } }
     }
 
