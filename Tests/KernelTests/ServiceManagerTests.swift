@@ -12,7 +12,8 @@ final class FakeDescriptorStore: Sendable {
     private let address: String
     private let held = Monitor<[(name: String, file: File)]>([])
 
-    init(_ scratch: ScratchDirectory) throws {
+    /// - Parameter hasStore: false for a unit without FileDescriptorStoreMax=.
+    init(_ scratch: ScratchDirectory, hasStore: Bool = true) throws {
         address = scratch.appending("notify")
         let file = File(owning: Glibc.socket(AF_UNIX, Int32(SOCK_DGRAM.rawValue | SOCK_CLOEXEC.rawValue), 0))
         try PacketSocket.withAddress(address) { address, length throws(SystemError) in
@@ -20,7 +21,7 @@ final class FakeDescriptorStore: Sendable {
         }
         socket = PacketSocket(owning: file)
         try Thread.start("notify") { [self] in
-            while let message = try? socket.receive(limit: 4096, maxDescriptors: 1) { take(message) }
+            while let message = try? socket.receive(limit: 4096, maxDescriptors: 1) { if hasStore { take(message) } }
         }
     }
 
@@ -77,6 +78,22 @@ struct ServiceManagerTests {
     private func start(_ arguments: [String] = []) throws -> RunningGate {
         let (environment, files) = manager.handOver()
         return try RunningGate(scratch, arguments: arguments, environment: environment, descriptors: files)
+    }
+
+    @Test(arguments: ["a store", "a small store", "no store", "no manager"])
+    func autoChoosesFanotifyOnlyWithADescriptorStore(_ setup: String) throws {
+        let own = try ScratchDirectory("choice")
+        let manager = try FakeDescriptorStore(own, hasStore: setup != "no store")
+        var environment = setup == "no manager" ? [:] : manager.handOver().environment
+        environment.merge(["CHUNKD_ENGINE": "auto", "CHUNKGATE_DESCRIPTOR_STORE": ""]) { $1 }
+        if setup == "a small store" { environment["FDSTORE"] = "16" }
+        let gate = try RunningGate(own, environment: environment)
+        defer { gate.stop() }
+        let counters = try gate.connect().counters()
+        let expected: (way: GateProtocol.ReadWay, reason: EngineReason) =
+            setup == "a store" ? (.events, .automatic) : (.deviceFiles, .noDescriptorStore)
+        #expect(counters[.deviceFiles] == expected.way.rawValue && counters[.engineReason] == expected.reason.rawValue)
+        #expect(Wait.until(.seconds(20)) { !manager.names.contains("probe") })
     }
 
     @Test(.engines("fanotify"))

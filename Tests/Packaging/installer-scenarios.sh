@@ -484,7 +484,8 @@ gate_pid() { on systemctl show -P MainPID chunkgate; }
 # upgrade_old_gate SED_SCRIPT: installs a gate without CAP_SETUID, and with these further changes of its unit, and upgrades it.
 upgrade_old_gate() {
     local unit=$repository/packaging/systemd/chunkgate.service program=$root/opt/chunkd/bin/chunkgate
-    sed "/CAP_SETUID/d; $1" "$unit" >"$root/usr/share/chunkd/chunkgate.service"
+    # Earlier releases chose fanotify even without a descriptor store.
+    sed "s/^.Service.$/&\nEnvironment=CHUNKGATE_DESCRIPTOR_STORE=1/; /CAP_SETUID/d; $1" "$unit" >"$root/usr/share/chunkd/chunkgate.service"
     installs
     old_gate=$(gate_pid)
     cp "$unit" "$root/usr/share/chunkd/"

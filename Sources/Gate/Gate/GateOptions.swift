@@ -23,7 +23,7 @@ struct GateOptions: Equatable, Sendable {
     var shards = 4
     /// How long a read may wait for its bytes while chunkd is connected, in milliseconds: `ReaderDeadline`.
     var deadlineMilliseconds = 30_000
-    /// How long a read may wait for its bytes while chunkd is not connected, in milliseconds.
+    /// How long a read may wait for its bytes while chunkd is not connected or hangs, in milliseconds.
     var agentAwayDeadlineMilliseconds = 120_000
     /// Read-ahead of the mounts, in KiB (/sys/class/bdi/erofs-N/read_ahead_kb).
     var readAheadKiB = 512
@@ -33,6 +33,9 @@ struct GateOptions: Equatable, Sendable {
     /// `text` or `json`. If nil, it depends on whether standard error is a terminal.
     var logFormat: LogFormat?
     var hashing: HashingMode = .auto
+    /// Whether something keeps the descriptors when supervisor and worker are killed. It has no flag: the supervisor
+    /// finds it out, and tells its workers in `SupervisorProtocol.storeVariable`.
+    var hasDescriptorStore = false
 
     /// The format of log lines.
     enum LogFormat: String, Sendable { case text, json }
@@ -155,6 +158,7 @@ struct GateOptions: Equatable, Sendable {
                 guard let value = environment[option.variable] else { continue }
                 set(option, value, "\(option.variable)=\(value)")
             }
+            options.hasDescriptorStore = environment[SupervisorProtocol.storeVariable] == "1"
             var rest = arguments[...]
             while question == nil, let argument = rest.popFirst() {
                 if argument == "--help" || argument == "-h" {

@@ -96,7 +96,7 @@ package enum GateProgram {
         signal(SIGCHLD, SIG_DFL)
         let log = try GateLog(options.logFormat)
         log.bootstrap()
-        let manager = try ServiceManager(environment: environment)
+        var manager = try ServiceManager(environment: environment)
         let lock: File?
         do throws(SystemError) { lock = try StateLock.take(options.stateDirectory) } catch {
             // With the groups of an earlier supervisor, this is the only gate of its unit. So it goes on without the
@@ -116,9 +116,13 @@ package enum GateProgram {
                 .warning, "keeper: its program is not locked in memory: raise LimitMEMLOCK= of the unit",
                 ["error": "\(error)"])
         }
+        var variables = workerEnvironment(environment)
+        if ServiceManager.hasHandedOver(environment) || manager?.keepsDescriptors() == true {
+            variables[SupervisorProtocol.storeVariable] = "1"
+        }
         var supervisor = GateSupervisor(
             stateDirectory: options.stateDirectory, kept: KeptFiles(manager, lock: lock),
-            starter: try WorkerStarter(environment: workerEnvironment(environment)),
+            starter: try WorkerStarter(environment: variables),
             denyAfterMilliseconds: options.agentAwayDeadlineMilliseconds,
             signals: try Signals(blocking: [SIGTERM, SIGINT, SIGHUP, SIGCHLD]), log: log)
         defer { log.flush() }

@@ -21,5 +21,21 @@ import Testing
         #expect(EngineChoice.type(name, needsMarks: needsMarks).needsMarks == needsMarks)
     }
 
+    @Test func theReasonNamesWhatHasDecided() {
+        func reason(_ name: EngineName, marks: Bool, store: Bool, _ reads: KernelVerdict.Reads = .sound) -> EngineReason
+        {
+            var options = GateOptions()
+            (options.engine, options.hasDescriptorStore) = (name, store)
+            return EngineChoice.reason(needsMarks: marks, options, KernelVerdict(reads: reads, release: "7.3.0"))
+        }
+        #expect(reason(.auto, marks: true, store: true) == .automatic)
+        #expect(reason(.auto, marks: false, store: false) == .noDescriptorStore)
+        #expect(reason(.auto, marks: false, store: true) == .noEvents)
+        #expect(reason(.auto, marks: true, store: false) == .inherited)
+        #expect(reason(.fanotify, marks: true, store: false) == .configured)
+        #expect(reason(.loop, marks: true, store: true) == .inherited)
+        #expect(reason(.fanotify, marks: false, store: true, .shortSucceeds) == .kernel)
+    }
+
     @Test func helpListsEveryName() { #expect(EngineName.list == "auto, fanotify, fuse, loop or tree") }
 }

@@ -31,13 +31,16 @@ enum EngineChoice {
         let note = options.stateDirectory + "/gate/device-files"
         let hadFiles = Directory.exists(note)
         var usesFiles = !type(name).needsMarks
-        if name == .auto { usesFiles = try !hasEvents(options.stateDirectory, hadFiles: hadFiles) }
+        if name == .auto {
+            // When the last holder of a group is killed, its readers get zeros (law 3). With device files they get errors.
+            usesFiles = try !options.hasDescriptorStore || !hasEvents(options.stateDirectory, hadFiles: hadFiles)
+        }
         if usesFiles != hadFiles, mayHaveMounts(options),
             try hadFiles
                 || (context.kernel.reads != .unsupported && hasEvents(options.stateDirectory, hadFiles: hadFiles))
         {
             context.log.log(
-                .warning, "images may be in use: --engine takes effect at the next start with none in use",
+                .warning, "images may be in use: another engine takes effect at the next start with none in use",
                 ["note": note])
             usesFiles = hadFiles
         }
@@ -47,6 +50,15 @@ enum EngineChoice {
             tolerating("cannot record the engine in use") { try Directory.replaceFile(note, []) }
         }
         return engine
+    }
+
+    /// Explains the result of `open`.
+    static func reason(needsMarks: Bool, _ options: GateOptions, _ kernel: KernelVerdict) -> EngineReason {
+        let name = kernel.engine(for: options.engine)
+        if name != options.engine { return needsMarks ? .inherited : .kernel }
+        if name != .auto { return type(name).needsMarks == needsMarks ? .configured : .inherited }
+        if needsMarks { return options.hasDescriptorStore ? .automatic : .inherited }
+        return options.hasDescriptorStore ? .noEvents : .noDescriptorStore
     }
 
     /// Whether images of this state directory may be in use. Other programs' EROFS mounts do not count.

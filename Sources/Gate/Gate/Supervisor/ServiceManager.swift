@@ -17,6 +17,8 @@ struct ServiceManager {
     }
 
     private let address: String
+    /// FileDescriptorStoreMax=, which systemd tells a service from version 254 on.
+    private let capacity: Int?
     private var socket: PacketSocket?
     private let table: SlotTable
     private var slots: [String: Int] = [:]
@@ -31,11 +33,17 @@ struct ServiceManager {
     /// Limit of waiting changes. A manager that takes none for so long is gone.
     private static let maxWaiting = 4 * SupervisorProtocol.maxKept
     private static let tableName = "table"
+    private static let probeName = "probe"
+    /// systemd can be busy for many seconds during a boot.
+    private static let probeMilliseconds = 30_000
+    /// systemd may close a descriptor that it refuses in the background.
+    private static let closingMilliseconds = 100
 
     /// Connects to the service manager; nil if there is none that takes descriptors.
     init?(environment: [String: String]) throws(SystemError) {
         guard let address = environment["NOTIFY_SOCKET"], address.hasPrefix("/") else { return nil }
         self.address = address
+        capacity = environment["FDSTORE"].flatMap { Int($0) }
         let files = Self.inherited(environment)
         let isKnown = files[Self.tableName] != nil
         if let file = files[Self.tableName] { table = SlotTable(file: file) } else { table = try SlotTable() }
@@ -75,6 +83,36 @@ struct ServiceManager {
     }
 
     mutating func takeHandedOver() -> [String: File] { exchange(&handedOver, with: [:]) }
+
+    // MARK: Probe
+
+    /// Whether the manager keeps what it is sent. It answers no message, and silently closes the descriptors of a unit
+    /// that has no store. So this sends one end of a socket pair, and checks whether that end stays open.
+    mutating func keepsDescriptors() -> Bool {
+        guard capacity ?? .max > SupervisorProtocol.maxKept else { return false }
+        let end = Monotonic.now.adding(milliseconds: Self.probeMilliseconds)
+        guard let probe = sendEnd("FDSTORE=1\nFDNAME=" + Self.probeName, until: end) else { return false }
+        waiting.append(.remove(Self.probeName))
+        // The manager closes a barrier's descriptor when it has handled all earlier messages.
+        guard let barrier = sendEnd("BARRIER=1", until: end), Self.isHungUp(barrier, by: end) else { return false }
+        return !Self.isHungUp(probe, by: Monotonic.now.adding(milliseconds: Self.closingMilliseconds))
+    }
+
+    /// Sends a message with one end of a new socket pair, and returns the other end.
+    private mutating func sendEnd(_ text: String, until end: Monotonic) -> PacketSocket? {
+        let pair = tolerating("keeper: cannot probe the service manager") { try PacketSocket.pair() }
+        guard let (mine, theirs) = pair else { return nil }
+        while !notify(text, theirs.file) {
+            guard socket != nil, Monotonic.now < end else { return nil }
+            usleep(10_000)
+        }
+        return mine
+    }
+
+    private static func isHungUp(_ socket: PacketSocket, by end: Monotonic) -> Bool {
+        var state = pollfd(fd: socket.file.descriptor, events: 0, revents: 0)
+        return withExtendedLifetime(socket) { poll(&state, 1, Int32(end.milliseconds(since: .now))) > 0 }
+    }
 
     // MARK: Changes
 

@@ -8,6 +8,8 @@ enum SupervisorProtocol {
     /// Set in the worker's environment, to the version of these messages. Version 1 answers nothing but `G` and `A`.
     static let variable = "CHUNKGATE_CHILD"
     static let version = 2
+    /// `1` in the worker's environment if a service manager keeps the descriptors.
+    static let storeVariable = "CHUNKGATE_DESCRIPTOR_STORE"
     /// Exit status of a worker that ended because it was asked to be replaced.
     static let replaceStatus: Int32 = 75
 

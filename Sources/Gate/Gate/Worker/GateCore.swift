@@ -141,6 +141,7 @@ final class GateCore: Sendable {
         out[.oldestBlockedMilliseconds] = UInt64(oldest.map { Monotonic.now.milliseconds(since: $0) } ?? 0)
         out[.taintedImages] = UInt64(images.taints.count())
         out[.deviceFiles] = engine.way.rawValue
+        out[.engineReason] = EngineChoice.reason(needsMarks: engine.needsMarks, options, kernel).rawValue
         out[.kernelDefect] = kernel.defect?.rawValue ?? 0
         out[.unsafeMounts] = UInt64(unsafeMounts.count())
         out[.indexerAuthorities] = UInt64(layers.authorityCount)

@@ -134,12 +134,9 @@ struct Doctor {
                     + "mounts of \(lost) images died when chunkgate was killed or their connection was aborted",
                 advice: "restart their containers, and unmount and mount their directories; chunkgate's log lists them")
         }
-        let reason =
-            counters[.deviceFiles] ?? 0 == 0
-            ? "the fastest engine"
-            : "gate.engine chose it at this start or an earlier one, unless a check of the kernel or the state directory "
-                + "warns; fanotify is faster"
-        return DoctorCheck(name: "engine", status: .ok, found: found + reason)
+        let reason = KernelDoctor.engineReason(counters)
+        let text = counters[.deviceFiles] ?? 0 == 0 ? "the fastest engine; \(reason)" : "\(reason); fanotify is faster"
+        return DoctorCheck(name: "engine", status: .ok, found: found + text)
     }
 
     private func integrityCheck(_ counters: [GateProtocol.Counter: UInt64]?) -> DoctorCheck {

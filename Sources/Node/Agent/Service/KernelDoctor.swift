@@ -32,6 +32,21 @@ enum KernelDoctor {
                 : "chunkgate avoids the defect, but images load slowly until the node is rebooted; \(fix)")
     }
 
+    /// Why chunkgate has chosen its engine.
+    static func engineReason(_ counters: [GateProtocol.Counter: UInt64]) -> String {
+        switch counters[.engineReason].flatMap({ EngineReason(rawValue: $0) }) {
+        case .automatic: "chosen automatically"
+        case .configured: "chosen by gate.engine"
+        case .inherited: "kept from an earlier start of chunkgate, whose mounts may need it"
+        case .kernel: "this kernel cannot mount EROFS from files, or has a defect"
+        case .noDescriptorStore:
+            "chunkgate runs without systemd's descriptor store, so with fanotify a kill could make reads return zeros"
+        case .noEvents:
+            "the kernel or the state directory lacks pre-content events, or an earlier start's mounts needed this engine"
+        case nil: "this chunkgate does not say why"
+        }
+    }
+
     /// Defects of FUSE that no engine avoids and no safe test shows, so the version decides. Nil if none applies.
     /// - Parameter release: as uname(2) gives it.
     static func fuseCheck(_ counters: [GateProtocol.Counter: UInt64], release: String) -> DoctorCheck? {

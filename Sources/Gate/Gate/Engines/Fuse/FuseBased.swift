@@ -34,7 +34,8 @@ struct FuseServer {
             do throws(SystemError) { files = try DeviceFiles(slots: slots) } catch {
                 throw SystemError(
                     error.errno, error.call,
-                    "\(error.subject): neither fanotify events (Linux 6.14) nor FUSE can be used")
+                    "\(error.subject): FUSE is needed without fanotify events (Linux 6.14) or systemd's descriptor store"
+                )
             }
         }
         if context.kernel.hasUnsafeFileMounts { files.noteUnsafeShortReads() }
