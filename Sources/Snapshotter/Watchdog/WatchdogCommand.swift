@@ -12,8 +12,8 @@ package struct WatchdogCommand: ParsableCommand {
     package static let configuration = CommandConfiguration(
         commandName: "chunksnap watch", abstract: "Keep containerd pulling images while chunkd is frozen or gone.",
         discussion: """
-            Runs as root on a Kubernetes node; the Helm chart starts it. Exit status: 0 after SIGTERM or SIGINT, 1 on a \
-            fatal error, 2 for invalid options.
+            Runs as root. The Helm chart starts it on a Kubernetes node, and chunkd-mirror.service on a host. Exit \
+            status: 0 after SIGTERM or SIGINT, 1 on a fatal error, 2 for invalid options.
             """)
 
     @Option(help: "Directory of chunkd's sockets.")
@@ -30,6 +30,9 @@ package struct WatchdogCommand: ParsableCommand {
 
     @Option(help: "The mirror's address, if containerd uses it.")
     var mirror: String?
+
+    @Flag(help: "Only reserve the mirror's port, and end containerd's connections to it while it hangs.")
+    var onlyMirror = false
 
     @Option(help: "The directory of `chunkctl mirror derive --for-containerd`.")
     var hostsDir: String?
@@ -73,7 +76,17 @@ package struct WatchdogCommand: ParsableCommand {
                 mirror.run()
             }.detach()
         }
-        let absence = AgentAbsence(runDirectory: runDir)
+        let absence = onlyMirror ? nil : AgentAbsence(runDirectory: runDir)
+        if let absence { followAgent(absence, logger) }
+        _ = try signals.wait()
+        logger.info("stopping")
+        log.flush()
+        // Nobody would withdraw it when chunkd returns.
+        absence?.withdraw()
+        _exit(0)
+    }
+
+    private func followAgent(_ absence: AgentAbsence, _ logger: Logger) {
         let control: String = controlSocket ?? runDir + "/control.sock"
         let agent = AgentGuard(
             controlSocket: control, absence: absence, limit: .seconds(absentSeconds), containerd: containerd,
@@ -90,11 +103,5 @@ package struct WatchdogCommand: ParsableCommand {
                 logger.info("cannot report new images yet", metadata: ["error": "\($0)"])
             }
         }
-        _ = try signals.wait()
-        logger.info("stopping")
-        log.flush()
-        // Nobody would withdraw it when chunkd returns.
-        absence.withdraw()
-        _exit(0)
     }
 }

@@ -8,9 +8,13 @@ import Glibc
 /// reservation lasts as long as any process holds the descriptor.
 package enum PortReservation {
     /// Reserves the address of a server that listens with SO_REUSEPORT, sockaddr(3type).
-    package static func make(_ address: UnsafePointer<sockaddr>, length: Int) throws(SystemError) -> File {
+    /// - Parameter user: the server's, if it is not this process's. That needs CAP_CHOWN.
+    package static func make(
+        _ address: UnsafePointer<sockaddr>, length: Int, for user: uid_t? = nil
+    ) throws(SystemError) -> File {
         let type = Int32(SOCK_STREAM.rawValue | SOCK_CLOEXEC.rawValue)
         let file = File(owning: try retrying("socket") { socket(Int32(address.pointee.sa_family), type, 0) })
+        if let user { try retrying("fchown") { fchown(file.descriptor, user, gid_t.max) } }
         try set(SO_REUSEPORT, 1, file)
         // This option lets bind(2) succeed in spite of connections that have ended. It is switched off after the bind,
         // since it would let every socket use the port.

@@ -59,6 +59,16 @@ package struct TCPAddress: Equatable, Sendable {
         return file
     }
 
+    /// Keeps the port for a user: see `PortReservation`.
+    package func reserve(for user: uid_t) throws(SystemError) -> File {
+        let bytes = raw
+        let address = UnsafeMutableRawPointer.allocate(
+            byteCount: bytes.count, alignment: MemoryLayout<sockaddr_storage>.alignment)
+        defer { address.deallocate() }
+        address.copyMemory(from: bytes, byteCount: bytes.count)
+        return try PortReservation.make(address.assumingMemoryBound(to: sockaddr.self), length: bytes.count, for: user)
+    }
+
     /// Whether a socket is connected or still connecting to this address. getpeername(2) would miss the latter.
     package func isPeer(of file: File) -> Bool {
         let expected = raw

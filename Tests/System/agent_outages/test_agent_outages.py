@@ -88,7 +88,7 @@ class Node(contextlib.ExitStack):
     def start_watchdog(self):
         """With the capabilities of its unit."""
         self.watchdog = rig.Process([
-            "nsenter", "--net=/run/netns/chunkd-n1", "setpriv", "--bounding-set=-all,+sys_ptrace,+dac_override",
+            "nsenter", "--net=/run/netns/chunkd-n1", "setpriv", "--bounding-set=-all,+sys_ptrace,+dac_override,+chown",
             f"{rig.PROGRAMS}/chunksnap", "watch", f"--run-dir={self.directory}/run", f"--agent-uid={AGENT.pw_uid}",
             f"--containerd={self.directory}/containerd/containerd.sock", f"--mirror=127.0.0.1:{PORT}", f"--hosts-dir={self.hosts}",
             f"--absent-seconds={ABSENT_SECONDS}"], self.directory / "watchdog.log")

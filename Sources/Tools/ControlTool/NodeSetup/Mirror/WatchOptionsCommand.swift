@@ -1,7 +1,8 @@
 import ArgumentParser
+import Glibc
 import Settings
 
-/// For the node's installer, which does not read the configuration.
+/// For the node's installer and chunkd-mirror.service, which do not read the configuration.
 struct WatchOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "watch-options", abstract: "Print the watchdog's options that follow from the configuration.",
@@ -12,8 +13,21 @@ struct WatchOptionsCommand: ParsableCommand {
 
     @OptionGroup var connection: ConnectionOptions
 
+    @Flag(help: "Print all options that a host needs.")
+    var forHost = false
+
     func run() throws {
-        let mirror = try connection.settings().mirror
-        try Console.write(mirror.enabled ? "--mirror \(mirror.listen)" : "")
+        let settings = try connection.settings()
+        guard settings.mirror.enabled else { return try Console.write("") }
+        let ofHost = forHost ? " --only-mirror --agent-uid \(try Self.uid(of: settings.gate.agentUser))" : ""
+        try Console.write("--mirror \(settings.mirror.listen)" + ofHost)
+    }
+
+    /// - Parameter user: a name, or `UID:GID`.
+    private static func uid(of user: String) throws -> uid_t {
+        guard let uid = uid_t(user.prefix { $0 != ":" }) ?? getpwnam(user)?.pointee.pw_uid else {
+            throw ToolError("notFound", "the user \(user) of gate.agentUser does not exist")
+        }
+        return uid
     }
 }
