@@ -175,6 +175,10 @@ def main() -> None:
     expect(variables(objects["Job", "chunkd-pulled"], "hook")["MIRROR_NODES"] == "os in (bottlerocket,talos)", "other nodes leave")
     expect("chunkd-retain" in variables(objects["Job", "chunkd-leave"], "hook")["DAEMONSET"], "an uninstall skips the holders")
 
+    for value, access in (("defaultSnapshotter=true", "true"), ("defaultSnapshotter=false", "false")):
+        hook = variables(render(None, CHART, HOOKS, f"--set=containerd.{value}")["Job", "chunkd-pulled"], "hook")
+        expect(hook["REGISTRY_ACCESS"] == access, f"with {value}, the hook misjudges whether nodes must complete their images")
+
     objects = render(None, CHART, HOOKS, "--set=mirrorOnly=true")
     expect(agents(objects, node({})) == ["mirror"], "mirrorOnly is ignored")
     lists = {variables(objects["DaemonSet", "chunkd"], name)["CONTAINERD_IMAGES"] for name in ("agent", "labels")}

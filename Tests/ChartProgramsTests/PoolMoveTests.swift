@@ -21,6 +21,24 @@ import Testing
         #expect(try move(Fixture.pod(on: "a", metadata: leaving, status: ready)).isOver(desired: 2))
     }
 
+    @Test func theEndOfRegistryAccessWaitsForEveryAgentThatWorks() throws {
+        var move = PoolMove(nodes: ["a", "b", "c"], .endOfRegistryAccess)
+        let stopping = Fixture.pod(on: "c", metadata: #""deletionTimestamp":"2026-01-01T00:00:00Z","#)
+        for pod in [Fixture.pod(on: "a", isReady: true), Fixture.pod(on: "b"), stopping] {
+            move.note(try Fixture.decode(pod))
+        }
+        #expect(move.outdated == ["agent-a"] && move.waiting == ["a", "c"])
+    }
+
+    @Test(arguments: [true, false]) func onlyAgentsWithRegistryAccessCanLoseIt(hasAccess: Bool) throws {
+        let set: DaemonSet = try Fixture.decode(
+            """
+            {"metadata":{"name":"chunkd"},"spec":{"selector":{"matchLabels":{}},"template":{"spec":{"initContainers":[{},
+            {"env":[{"name":"NODE"},{"name":"CONTAINERD_REGISTRY_ACCESS","value":"\(hasAccess)"}]}]}}}}
+            """)
+        #expect(PoolMove.Change.endOfRegistryAccess.affects(set) == hasAccess)
+    }
+
     @Test func aMirrorOnlyNodeDelaysNoHook() throws {
         let pod = Fixture.pod(on: "a", metadata: #""annotations":{"chunkd.dev/mirror-only":"true"},"#)
         #expect(try move(pod).isOver(desired: 1))

@@ -123,6 +123,12 @@ import Testing
         #expect(try await node.run() == .done && node.active[Units.snapshotter] == "next" && node.disk[path] == wanted)
     }
 
+    @Test(arguments: [true, false]) func onlyAnUninstallShortensTheLease(keepsInstallation: Bool) throws {
+        let desired = try DesiredState(
+            .install, variables: ["LEAVING": "true", "KEEPS_INSTALLATION": "\(keepsInstallation)"])
+        #expect(desired.isLeaving && (desired.leaseSeconds == DesiredState.leavingLeaseSeconds) != keepsInstallation)
+    }
+
     @Test(arguments: [off, off.merging(["CONTAINERD_REGISTER": "true"]) { $1 }, ["LEAVING": "true"]])
     func theNamespaceIsLabeledWhileChunkdIsTheDefault(variables: [String: String]) async throws {
         let node = try await installed()

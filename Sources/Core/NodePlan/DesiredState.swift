@@ -34,7 +34,10 @@ package struct DesiredState: Equatable, Sendable {
     package let mayRestart: Bool
     package let hasRegistryAccess: Bool
     package let installsMirror: Bool
+    /// Whether the node returns to overlayfs and completes its images, before an uninstall or an upgrade.
     package let isLeaving: Bool
+    /// Whether it also gives up everything else.
+    package let isUninstalling: Bool
     package let hasDriver: Bool
     package let progressSeconds: Int
     package let kubeletDirectory: String?
@@ -80,11 +83,13 @@ package struct DesiredState: Equatable, Sendable {
         hasRegistryAccess = try flag("CONTAINERD_REGISTRY_ACCESS", isDefault && action == .prepareImage)
         installsMirror = try flag("CONTAINERD_MIRROR")
         isLeaving = try flag("LEAVING")
+        let keepsInstallation = try flag("KEEPS_INSTALLATION")
+        isUninstalling = isLeaving && !keepsInstallation
         hasDriver = try flag("CSI")
         progressSeconds = try number("CSI_PROGRESS_SECONDS", 60)
         kubeletDirectory = given["KUBELET_DIR"]
         let lease = try number("LEASE_SECONDS", action == .prepareImage ? 0 : 3600)
-        leaseSeconds = isLeaving && lease != 0 ? Self.leavingLeaseSeconds : lease
+        leaseSeconds = isUninstalling && lease != 0 ? Self.leavingLeaseSeconds : lease
     }
 
     /// For the repair of a host, whose paths may have any characters.

@@ -110,7 +110,7 @@ package struct Node: Equatable, Sendable {
     /// Where the driver is to register.
     package func kubeletDirectory(_ desired: DesiredState) -> String {
         let installed = installedKubeletDirectory(desired)
-        guard desired.hasDriver, !desired.isLeaving else { return installed ?? "/var/lib/kubelet" }
+        guard desired.hasDriver, !desired.isUninstalling else { return installed ?? "/var/lib/kubelet" }
         // A kubelet that is restarting shows no flags.
         return desired.kubeletDirectory ?? (kubeletCommand == nil ? installed : kubeletCommand?.flag("root-dir"))
             ?? "/var/lib/kubelet"

@@ -148,8 +148,12 @@ struct DaemonSet: Decodable, Sendable {
     struct Selector: Decodable, Sendable { let matchLabels: [String: String] }
     struct Template: Decodable, Sendable {
         struct Metadata: Decodable, Sendable { let annotations: [String: String]? }
+        struct Variable: Decodable, Sendable { let name: String, value: String? }
+        struct Container: Decodable, Sendable { let env: [Variable]? }
+        struct Spec: Decodable, Sendable { let initContainers: [Container]? }
 
         let metadata: Metadata?
+        let spec: Spec?
     }
 
     /// A number of nodes, or a percentage of them.
@@ -191,6 +195,11 @@ struct DaemonSet: Decodable, Sendable {
 
     var selector: String { spec.selector.matchLabels.map { "\($0)=\($1)" }.sorted().joined(separator: ",") }
     var isMirrorOnly: Bool { spec.template?.metadata?.annotations?[Pod.mirrorOnlyAnnotation] == "true" }
+    /// Whether its agents have the pods' pull credentials and the node's registry settings.
+    var hasRegistryAccess: Bool {
+        (spec.template?.spec?.initContainers ?? []).flatMap { $0.env ?? [] }
+            .contains { $0.name == "CONTAINERD_REGISTRY_ACCESS" && $0.value == "true" }
+    }
     /// Whether its status describes its current spec.
     var isObserved: Bool { (status?.observedGeneration ?? 0) >= (metadata.generation ?? 0) }
 }

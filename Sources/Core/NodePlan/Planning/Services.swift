@@ -44,7 +44,7 @@ enum Services {
         var options =
             "--state-dir \(desired.stateDirectory) --control-socket \(desired.controlSocket) "
             + "--progress-seconds \(desired.progressSeconds) --log-format json"
-        if !desired.hasDriver || desired.isLeaving {
+        if !desired.hasDriver || desired.isUninstalling {
             guard draft.node.hasVolumes else { return removeDriver(&draft) }
             // A new volume could be left incomplete, without an agent.
             options += " --unmount-only"

@@ -8,6 +8,7 @@ import Settings
 ///
 /// - `pulled`, before an upgrade or rollback: checks CONFIGURATION, and waits until the pods have pulled their image.
 ///   The nodes that match MIRROR_NODES, a label selector, then leave if they are not mirror-only yet.
+///   If REGISTRY_ACCESS is `false`, the nodes that still have that access complete their images.
 ///   Last, it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
 /// - `unblock`, after either: lets the rollout go past those nodes.
 /// - `leave`, before an uninstall: has each node complete its images and return to overlayfs.
@@ -87,7 +88,8 @@ struct ChartHook: Sendable {
         // The uninstaller outlives an interrupted Helm, and would patch again if its pod were replaced.
         if let first = agents.first { await delete("\(jobsPath)/\(first)-leave") }
         let skipped = try await wait(for: .pulled, to: "pull the image").filter { $0.value != .unschedulable }
-        if let selector = pod["MIRROR_NODES"] { try await move(selector, from: agents) }
+        if let selector = pod["MIRROR_NODES"] { try await move(selector, from: agents, .toMirrorOnly) }
+        if pod["REGISTRY_ACCESS"] == "false" { try await move("", from: agents, .endOfRegistryAccess) }
         for name in agents {
             // Argo CD also runs this before the first installation.
             guard let set = try await existingDaemonSet(name) else { continue }
@@ -108,17 +110,17 @@ struct ChartHook: Sendable {
     }
 
     /// Each round starts from what the API server has, since the Job's other pod does the same.
-    private func move(_ selector: String, from agents: [String]) async throws {
+    private func move(_ selector: String, from agents: [String], _ change: PoolMove.Change) async throws {
         var reported: Set<String> = []
         while true {
             var sets: [DaemonSet] = []
             for name in agents {
-                if let set = try await existingDaemonSet(name), !set.isMirrorOnly { sets.append(set) }
+                if let set = try await existingDaemonSet(name), change.affects(set) { sets.append(set) }
             }
             guard let first = sets.first else { return }
             let ready: Set<String> = try await nodes(matching: selector) { $0.readiness == "True" }
             let move: PoolMove = try await retrying {
-                var move = PoolMove(nodes: ready)
+                var move = PoolMove(nodes: ready, change)
                 try await client.list(Pod.self, at: podsPath, selector: first.selector) { move.note($0) }
                 return move
             }
@@ -133,7 +135,8 @@ struct ChartHook: Sendable {
             if sets.allSatisfy({ $0.stayingPatch != nil && $0.isObserved }) {
                 for name in move.outdated { await delete("\(podsPath)/\(KubernetesClient.escaped(name))") }
             } else if !move.outdated.isEmpty {
-                for set in sets { try await patch(KubernetesClient.escaped(set.metadata.name), DaemonSet.movingPatch) }
+                let moving = DaemonSet.movingPatch(keepsInstallation: change == .endOfRegistryAccess)
+                for set in sets { try await patch(KubernetesClient.escaped(set.metadata.name), moving) }
             }
             try await Task.sleep(for: .seconds(1 + max(0, desired) / 100))
         }

@@ -6,28 +6,36 @@ extension DaemonSet {
 
     /// All nodes get pods that only undo the installation. Their container `gate` becomes ready when that is done.
     static let leavingPatch: String = leaving(
-        strategy: #"{"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "100%", "maxSurge": 0}}"#)
-    /// The same, only for the nodes whose pods are deleted.
-    static let movingPatch: String = leaving(strategy: #"{"type": "OnDelete"}"#)
+        strategy: #"{"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": "100%", "maxSurge": 0}}"#,
+        keepsInstallation: false)
 
-    private static func leaving(strategy: String) -> String {
-        """
-        {"spec": {
-          "updateStrategy": \(strategy),
-          "template": {"metadata": {"annotations": {"\(Pod.leavingAnnotation)": "true"}}, "spec": {
-            "initContainers": [{"name": "install", "env": [{"name": "LEAVING", "value": "true"}]}],
-            "containers": [{"name": "gate", "env": [{"name": "LEAVING", "value": "true"}],
-              "readinessProbe": {"exec": {"command": ["test", "-e", "/tmp/left"]}, "periodSeconds": 2}}]}}}}
-        """
+    /// The same, only for the nodes whose pods are deleted.
+    static func movingPatch(keepsInstallation: Bool) -> String {
+        leaving(strategy: #"{"type": "OnDelete"}"#, keepsInstallation: keepsInstallation)
+    }
+
+    private static func leaving(strategy: String, keepsInstallation: Bool) -> String {
+        let variables =
+            #"[{"name": "LEAVING", "value": "true"}, {"name": "KEEPS_INSTALLATION", "value": "\#(keepsInstallation)"}]"#
+        return """
+            {"spec": {
+              "updateStrategy": \(strategy),
+              "template": {"metadata": {"annotations": {"\(Pod.leavingAnnotation)": "true"}}, "spec": {
+                "initContainers": [{"name": "install", "env": \(variables)}],
+                "containers": [{"name": "gate", "env": \(variables),
+                  "readinessProbe": {"exec": {"command": ["test", "-e", "/tmp/left"]}, "periodSeconds": 2}}]}}}}
+            """
     }
 
     /// Removes what `leavingPatch` added, which Helm would keep. Helm restores the strategy.
     var stayingPatch: String? {
         guard spec.template?.metadata?.annotations?[Pod.leavingAnnotation] != nil else { return nil }
+        let variables =
+            #"[{"name": "LEAVING", "$patch": "delete"}, {"name": "KEEPS_INSTALLATION", "$patch": "delete"}]"#
         return """
             {"spec": {"template": {"metadata": {"annotations": {"\(Pod.leavingAnnotation)": null}}, "spec": {
-              "initContainers": [{"name": "install", "env": [{"name": "LEAVING", "$patch": "delete"}]}],
-              "containers": [{"name": "gate", "env": [{"name": "LEAVING", "$patch": "delete"}], "readinessProbe": null}]}}}}
+              "initContainers": [{"name": "install", "env": \(variables)}],
+              "containers": [{"name": "gate", "env": \(variables), "readinessProbe": null}]}}}}
             """
     }
 

@@ -109,14 +109,15 @@ struct Supervisor {
         }.detach()
     }
 
-    /// Returns containerd to overlayfs, and completes the images in use. The node removes the rest when the lease is over
-    /// and its containers are gone.
+    /// Returns containerd to overlayfs, and completes the images in use. After an uninstall, the node removes the rest
+    /// when the lease is over and its containers are gone.
     private func leave() async throws {
         if machine.files.exists(Paths.podDropIn(Units.gate)) {
             try serveNode()
             if machine.desired.leaseSeconds != 0 { try keepLease() }
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
-            report.write(.leaving, "chunkd is being uninstalled")
+            let isUninstalling = machine.desired.isUninstalling
+            report.write(.leaving, isUninstalling ? "chunkd is being uninstalled" : "an upgrade waits for the images")
             while true {
                 do {
                     try completeImages()
@@ -125,7 +126,7 @@ struct Supervisor {
                 try await Task.sleep(for: .milliseconds(500))
             }
             log.say("the images in use are complete")
-            tolerating("cannot remove the standby agent") { try standby.remove() }
+            if isUninstalling { tolerating("cannot remove the standby agent") { try standby.remove() } }
         }
         try pod.write(Self.left, "")
         while true { try await Task.sleep(for: .seconds(3600)) }
