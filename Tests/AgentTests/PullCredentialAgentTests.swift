@@ -103,11 +103,23 @@ import Testing
         }
     }
 
-    @Test("credentials are kept while an image of their repository is incomplete") func deletion() async throws {
+    @Test("credentials of pulls and requests are kept while an image of their repository is incomplete")
+    func deletion() async throws {
         var random: SeededGenerator = SeededGenerator(seed: 1)
         let image: TestImage = try await TestImage.push(
             random.bytes(1 << 20), to: "\(fixture.host)/app:1", compressed: false, host: fixture.host)
         let repositories: [Reference] = [try Reference(image.reference), try Reference("\(fixture.host)/unused")]
+        // As every earlier release wrote it.
+        let requestFile = fixture.state + "/agent/request-credentials.json"
+        let entry = #"{"credentials":[{"username":"u","password":"p"}],"pulledAt":0}"#
+        func requested(_ agent: AgentRuntime) async -> [Bool] {
+            await agent.forgetUnneededCredentials()
+            var result: [Bool] = []
+            for repository in repositories {
+                result.append(await agent.registry.credentials(ofEarlierRequestsFor: repository) == [credential])
+            }
+            return result
+        }
         func stored(_ agent: AgentRuntime) async -> [Bool] {
             await agent.forgetUnneededCredentials()
             var result: [Bool] = []
@@ -123,11 +135,18 @@ import Testing
                 await agent.registry.pullCredentials?.store(credential, for: repository, now: 0)
             }
             #expect(await Wait.eventually(.seconds(30)) { await stored(agent) == [true, false] })
+        }
+        let entries = repositories.map { "\"\($0.name)\":\(entry)" }.joined(separator: ",")
+        try Directory.replaceFile(requestFile, Array("{\(entries)}".utf8))
+        try await run { (agent: AgentRuntime) async throws in
+            #expect(await Wait.eventually(.seconds(30)) { await requested(agent) == [true, false] })
             fixture.registry.resume()
             _ = try await agent.service.prefetch(PrefetchRequest(reference: image.reference)) { _ in }
         }
         try await run { (agent: AgentRuntime) async throws in
             #expect(await Wait.eventually(.seconds(30)) { await stored(agent) == [false, false] })
+            #expect(await Wait.eventually(.seconds(30)) { await requested(agent) == [false, false] })
+            #expect(await Wait.eventually(.seconds(30)) { !Directory.exists(requestFile) })
         }
     }
 }

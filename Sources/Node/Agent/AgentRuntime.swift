@@ -353,16 +353,15 @@ package final class AgentRuntime: Sendable {
         }
     }
 
-    /// Deletes the credentials of pulls whose repositories have no incomplete image on this node. Most calls return at
+    /// Deletes the stored credentials of repositories that have no incomplete image on this node. Most calls return at
     /// once: chunkgate is asked only while credentials are stored, and at most every ten seconds.
     func forgetUnneededCredentials() async {
-        if await registry.areRecordsDue(), let repositories = await images.sync.allRepositories() {
+        if registry.areRecordsDue(), let repositories = await images.sync.allRepositories() {
             await registry.keepRecords(only: repositories)
         }
-        guard let store = registry.pullCredentials, await store.isCheckDue(),
-            let needed = await images.sync.incompleteRepositories()
-        else { return }
-        await store.keep(only: needed)
+        await registry.keepCredentials {
+            await images.sync.incompleteRepositories()?.union(buckets.pendingDownloads.map(\.repository))
+        }
     }
 
     private func end() async {

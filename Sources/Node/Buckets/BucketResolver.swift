@@ -50,6 +50,8 @@ struct BucketResolver: Sendable {
         var small: [Digest: Digest] = [:]
         for (object, bytes) in samples where bytes.count == object.size { small[object.id] = SHA256.hash(bytes) }
         let found: [Digest: Digest] = try await digests.digests(of: samples.map(\.0), known: small, session)
+        // That can take longer than credentials stay without an incomplete model.
+        await sessions.keep(session)
         let files: [FileList.File] = try zip(selected, samples).map { file, sample throws(RegistryError) in
             guard let digest: Digest = found[sample.0.id] else { throw .changed(sample.0.name) }
             return FileList.File(path: file.path, size: file.entry.size, digest: digest)

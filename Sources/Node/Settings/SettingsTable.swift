@@ -33,7 +33,7 @@ package enum SettingsTable {
         ),
         .choice(
             "credentials.fromRequests", \.credentials.fromRequests, .disk,
-            "Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads and repairs while the node has an image of that repository."
+            "Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads of that repository until its images and models are complete."
         ),
         .path(
             "credentials.providerConfig", \.credentials.providerConfig, "",
@@ -323,7 +323,7 @@ package enum SettingsTable {
         ).inEnvironment(as: "deadline"),
         .duration(
             "gate.agentAwayDeadline", \.gate.agentAwayDeadline, "120s", .seconds(1)...(.seconds(3600)),
-            "How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines combined."
+            "How long a read may wait while chunkd is not running or hangs. Outside an outage, no read waits longer than both deadlines combined."
         ).inEnvironment(as: "agentAwayDeadline"),
         .size(
             "gate.readAhead", \.gate.readAheadBytes, "512KiB", (4 << 10)...(16 << 20),

@@ -103,14 +103,21 @@ extension RegistryClient {
     }
 
     /// Whether `keepRecords` should be called now.
-    package func areRecordsDue() async -> Bool {
-        if await configuration.requestCredentials?.isCheckDue() == true { return true }
-        return configuration.hub.records.isCheckDue()
+    package func areRecordsDue() -> Bool { configuration.hub.records.isCheckDue() }
+
+    /// Deletes the Hub records of all other repositories, after a grace period.
+    package func keepRecords(only repositories: Set<String>) async {
+        await configuration.hub.records.keep(only: repositories)
     }
 
-    /// Deletes the requests' credentials and the Hub records of all other repositories, after a grace period.
-    package func keepRecords(only repositories: Set<String>) async {
-        await configuration.requestCredentials?.keep(only: repositories)
-        await configuration.hub.records.keep(only: repositories)
+    /// Deletes the credentials of pulls and of requests for all other repositories, after a grace period.
+    /// - Parameter needed: is called only when a check is due. With nil, all credentials stay.
+    package func keepCredentials(only needed: () async -> Set<String>?) async {
+        var due: [PullCredentialStore] = []
+        for case let store? in [configuration.pullCredentials, configuration.requestCredentials] {
+            if await store.isCheckDue() { due.append(store) }
+        }
+        guard !due.isEmpty, let repositories = await needed() else { return }
+        for store in due { await store.keep(only: repositories) }
     }
 }
