@@ -49,6 +49,9 @@ struct HolderRoster: Sendable {
     /// The holders that are not lost, ordered by name.
     var peers: [Peer] { table.values.filter { !$0.isLost }.sorted { $0.holder.name < $1.holder.name } }
 
+    /// The number of holders that have answered, and are neither lost nor draining.
+    var stayingCount: Int { table.values.count { $0.inventory?.isDraining == false } }
+
     /// Whether there may be holders in their grace period that this process has never seen.
     func isStarting(now: Duration) -> Bool { now - startedAt < limits.grace }
 

@@ -14,21 +14,29 @@ package struct RetentionPlanner: Sendable {
     private var roster: HolderRoster
     /// The layers from before a restart. They stay as they are while the view may lack holders.
     private var restored: Set<WireID>
+    private let earlierHolders: Int
     /// When each surplus layer was first published as such.
     private var surplusSince: [WireID: Duration] = [:]
     private var repairs: TokenBucket
 
-    /// `restored` names the layers that were found on disk.
+    /// - Parameters:
+    ///   - restored: the layers that were found on disk.
+    ///   - earlierHolders: the last `otherHolders` of the earlier process. Without it, the first answer must do.
     package init(
-        name: NodeName, zone: String, restored: [WireID], limits: RetentionLimits = RetentionLimits(), now: Duration
+        name: NodeName, zone: String, restored: [WireID], earlierHolders: Int? = nil,
+        limits: RetentionLimits = RetentionLimits(), now: Duration
     ) {
         self.name = name
         self.zone = zone
         self.restored = Set(restored)
+        self.earlierHolders = earlierHolders ?? 1
         roster = HolderRoster(limits: limits, now: now)
         let rate = Double(limits.repairBytesPerSecond)
         repairs = TokenBucket(rate: rate, burst: rate, now: now)
     }
+
+    /// The number of other holders whose answers the next process has to await. Store it with the layers.
+    package var otherHolders: Int { max(roster.stayingCount, restored.isEmpty ? 0 : earlierHolders) }
 
     /// Sets the holders that gossip reports as alive or suspect, including this one.
     package mutating func setMembers(_ live: [RetentionHolder], now: Duration) {
@@ -160,8 +168,9 @@ package struct RetentionPlanner: Sendable {
         inventory = Inventory(budget: listed.budget, isDraining: listed.isDraining, holdings: holdings, images: images)
     }
 
-    /// Whether no holder from before the restart is missing from the view, as its copies would be.
+    /// Whether no holder from before the restart is missing from the view: as many have answered, or no copy is missing.
     private func explainsRestored(_ placement: Placement, _ view: HolderView) -> Bool {
+        if view.isComplete, roster.stayingCount >= earlierHolders { return true }
         let layers = placement.candidates.filter { restored.contains($0.layer.id) }
         guard view.isComplete, layers.contains(where: { !$0.held[view.own].isEmpty }) else { return false }
         if view.holders.count == 1 { return layers.allSatisfy { $0.lacking(1).isEmpty } }

@@ -30,6 +30,51 @@ extension RetentionCluster {
         #expect(report.isGood, "\(report.text)")
     }
 
+    @Test(arguments: 1...4 as ClosedRange<UInt64>) func halfTheRoomCostsLittleMoreThanTheBestChoice(seed: UInt64) {
+        let report = PoolNights.run(.oneCopy, .benchmark, nightSeconds: 0, seed: seed)
+        #expect(report.isGood, "\(report.text)")
+    }
+
+    @Test(arguments: [2, 3], [false, true]) func fullHoldersTakeNewImagesAfterAnUpgrade(holders: Int, atOnce: Bool) {
+        var cluster = RetentionCluster(Array(repeating: 1, count: holders))
+        for repository in 0..<UInt64(5 * holders) { cluster.pull([200], of: repository) }
+        for index in cluster.nodes.indices {
+            cluster.restart(index)
+            if !atOnce { cluster.run(seconds: 20) }
+        }
+        let new = (100...102).map { cluster.pull([200], of: $0) }
+        #expect(cluster.status(of: new).copies == 1 && !cluster.hasExceededBudget)
+    }
+
+    /// Without the third, the others would take most images for incomplete. They restart twice.
+    @Test func fullHoldersEvictNothingWhileOneIsStillAway() {
+        var cluster = RetentionCluster([1, 1, 1])
+        let held = (1...12).map { cluster.pull([200], of: $0) }
+        cluster.run(seconds: 100)
+        let moved = cluster.movedBytes
+        cluster.nodes[2].isRunning = false
+        for index in [0, 1, 0, 1, 2] {
+            cluster.restart(index)
+            cluster.run(seconds: 40)
+        }
+        #expect(cluster.status(of: held).copies == 1 && cluster.movedBytes == moved)
+    }
+
+    /// Otherwise the first would count as long-lived, and its new images would rank below all whose nodes have gone.
+    @Test func aNodeDoesNotOutlastAnAgentThatRestarts() {
+        var cluster = RetentionCluster([1])
+        for repository in 1...4 as ClosedRange<UInt64> { cluster.pull([220], of: repository, on: "gone") }
+        cluster.removeWorkers()
+        cluster.run(seconds: 10)
+        cluster.pull([1], of: 5, on: "first")
+        let small = cluster.pull([1], of: 6, on: "second")
+        cluster.removeWorker("second")
+        cluster.run(seconds: 10)
+        cluster.use(small, on: "second")
+        let new = cluster.pull([220], of: 7, on: "first")
+        #expect(cluster.status(new).copies == 1)
+    }
+
     @Test(arguments: ["holder-0", "stable"]) func aLastCopyOutranksWhatAStableNodeRuns(node: String) {
         var cluster = RetentionCluster([1])
         cluster.pull([400], of: 1, on: node, keepsRunning: true)

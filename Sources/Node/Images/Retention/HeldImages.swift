@@ -72,6 +72,8 @@ final class HeldImages {
     var entries: [Digest: Entry] = [:]
     /// By layer id, one bit for each segment that this node has begun to hold. Other resident chunks are its own cache.
     var claims: [Digest: UInt64] = [:]
+    /// The planner's, for the next process.
+    var otherHolders: Int?
     var suppliers = Suppliers(lifetime: HeldImages.lifetime)
     let changes = Signal()
     private let access: RetentionOpener
@@ -447,6 +449,7 @@ final class HeldImages {
     /// Without a readable ledger, public images count as this node's own, and are offered as such.
     func restore() async {
         saved = await opener.dependencies.disk.run { [path] in RetentionLedger.read(path) }
+        otherHolders = saved.otherHolders
         for image in saved.retained { table.apply(.retained, to: image) }
         for image in saved.inContainerd ?? [] { table.apply(.takenByContainerd, to: image) }
         for (hex, bits) in saved.claims { if let id = Digest(hex: hex) { claims[id] = bits } }
@@ -470,7 +473,7 @@ final class HeldImages {
         let ledger = RetentionLedger(
             images: offers.values.sorted { $0.manifest < $1.manifest }, retained: table.retained.sorted(),
             inContainerd: table.states.images(in: .inContainerd).union(table.states.images(in: .released)).sorted(),
-            claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value })
+            claims: claims.reduce(into: [:]) { $0[$1.key.hex] = $1.value }, otherHolders: otherHolders)
         guard ledger != saved else { return }
         await tolerating("cannot save the ledger of retention") { () async throws -> Void in
             try await opener.dependencies.disk.run { [path] in

@@ -117,7 +117,8 @@ final class Holder {
             var planner: RetentionPlanner =
                 known.flatMap { $0.own.name == own.name && $0.own.zone == own.zone ? $0.planner : nil }
                 ?? RetentionPlanner(
-                    name: own.name, zone: own.zone, restored: images.offers.values.flatMap(\.ids), now: peers.now)
+                    name: own.name, zone: own.zone, restored: images.offers.values.flatMap(\.ids),
+                    earlierHolders: images.otherHolders, now: peers.now)
             var hasCopied: Bool = false
             if await toleratingAbsence("cannot read the retained data", { try await self.isMeasured() }) == true {
                 hasCopied = await step(&planner)
@@ -157,6 +158,7 @@ final class Holder {
             &planner, holdings, listed, recopied, budget: usable - min(usable, unseen), isDraining: isDraining,
             now: peers.now)
         inventory = planner.inventory
+        images.otherHolders = planner.otherHolders
         isHandedOver = actions.isHandedOver
         isThinning = actions.isThinning
         let mayTrim: Bool = recopied.allSatisfy {

@@ -10,6 +10,7 @@ struct RetentionLedger: Codable, Equatable {
     var retained: [Digest] = []
     var inContainerd: [Digest]?
     var claims: [String: UInt64] = [:]
+    var otherHolders: Int?
 
     static func path(in settings: AgentSettings) -> String { settings.stateDirectory + "/agent/retention.json" }
 

@@ -70,6 +70,9 @@ package final class RetentionService {
     }
 
     func answer(_ request: RetentionRequest, from peer: NodeName) async -> RetentionReply? {
+        // After a restart, offers can arrive before gossip names their sender. A holder's would then be taken for a use,
+        // and a user's for those of a node that has left. The sender repeats what gets no answer.
+        guard request.offers.isEmpty || cluster.retention.isLive(peer) else { return nil }
         guard let page: RetentionRequest.Page = request.entrust else { return holder?.answer(request, from: peer) }
         return await entruster?.answer(page, with: holder?.images.stored(page.manifest) ?? page.manifest, to: peer)
     }

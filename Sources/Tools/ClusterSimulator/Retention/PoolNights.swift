@@ -1,7 +1,7 @@
 import ChunkCore
 import RetentionPlan
 
-/// Services get new builds for five days, and their pool scales to zero each night. Three of them run on the holders.
+/// Services get new builds for some days, and their pool scales to zero each night. Three of them run on the holders.
 ///
 /// An image is one of three bases, libraries that change in a fifth of the builds, and a program.
 package struct PoolNights {
@@ -12,14 +12,26 @@ package struct PoolNights {
         case ample = 100
     }
 
+    package enum History: Sendable {
+        /// Five days with bases of random sizes.
+        case week
+        /// Two days with the sizes of Benchmarks/history.py, whose bases take most of a budget of one copy.
+        case benchmark
+
+        fileprivate var days: Int { self == .week ? 5 : 2 }
+        /// In MiB.
+        fileprivate var librarySize: UInt64 { self == .week ? 16 : 24 }
+        fileprivate var programSize: UInt64 { self == .week ? 3 : 6 }
+    }
+
     private typealias Image = RetentionCluster.Image
 
     private static let services = 20
     private static let holders = 3
     private static let workers = 6
-    private static let days = 5
     private static let buildsPerDay = 20
 
+    private let kind: History
     private var cluster: RetentionCluster
     private var random: SplitMix64
     private var current: [UInt64: Image] = [:]
@@ -30,8 +42,10 @@ package struct PoolNights {
     private var registryBytes: UInt64 = 0
 
     /// - Parameter nightSeconds: the rules must work alike whether days take minutes or are real.
-    package static func run(_ budget: Budget, nightSeconds: Int, seed: UInt64) -> SimulationReport {
-        var nights = PoolNights(cluster: RetentionCluster(seed: seed), random: SplitMix64(seed: ~seed))
+    package static func run(
+        _ budget: Budget, _ history: History = .week, nightSeconds: Int, seed: UInt64
+    ) -> SimulationReport {
+        var nights = PoolNights(kind: history, cluster: RetentionCluster(seed: seed), random: SplitMix64(seed: ~seed))
         var report = SimulationReport(
             simulation: "retention", scenario: "nights, \(budget)", nodes: workers + holders, seed: seed)
         nights.play(budget, nightSeconds: nightSeconds, &report)
@@ -53,21 +67,32 @@ package struct PoolNights {
         let distinct = Double(Self.bytes(of: builds[...]))
         report.add("registry copies", Double(registryBytes) / distinct, "", target: budget == .ample ? 1.05 : nil)
         report.add("copies ÷ best", Double(registryBytes) / Double(leastDownload(budget: total)), "", target: 1.25)
-        report.add("mornings missed", 100 * Double(mornings.count { !$0 }) / Double(mornings.count), "%", target: 5)
+        // In the benchmark's history, one copy leaves no room for all current builds.
+        report.add(
+            "mornings missed", 100 * Double(mornings.count { !$0 }) / Double(mornings.count), "%",
+            target: kind == .benchmark && budget == .oneCopy ? nil : 5)
         report.add("moved ÷ distinct", Double(cluster.movedBytes) / distinct, "", target: 3)
     }
 
-    private mutating func makeBuilds() -> [Image] {
-        let bases: [[RetainedLayer]] = (0..<3).map { _ in
+    private mutating func makeBases() -> [[RetainedLayer]] {
+        if kind == .benchmark {
+            let system: RetainedLayer = cluster.newLayer(bytes: 56 << 20)
+            return [45, 228, 312].map { (size: UInt64) in [system, cluster.newLayer(bytes: size << 20)] }
+        }
+        return (0..<3).map { _ in
             [cluster.newLayer(bytes: 30 << 20), cluster.newLayer(bytes: (40 + random.next() % 100) << 20)]
         }
+    }
+
+    private mutating func makeBuilds() -> [Image] {
+        let bases: [[RetainedLayer]] = makeBases()
         var libraries: [UInt64: RetainedLayer] = [:]
-        return (0..<Self.days * Self.buildsPerDay).map { number in
+        return (0..<kind.days * Self.buildsPerDay).map { number in
             let service = number < Self.services ? UInt64(number) : random.next() % UInt64(Self.services)
             if random.next().isMultiple(of: 5) { libraries[service] = nil }
-            let library = libraries[service] ?? cluster.newLayer(bytes: 16 << 20)
+            let library = libraries[service] ?? cluster.newLayer(bytes: kind.librarySize << 20)
             libraries[service] = library
-            let layers = bases[Int(service) / 3 % 3] + [library, cluster.newLayer(bytes: 3 << 20)]
+            let layers = bases[Int(service) / 3 % 3] + [library, cluster.newLayer(bytes: kind.programSize << 20)]
             return cluster.newImage(of: service, layers)
         }
     }

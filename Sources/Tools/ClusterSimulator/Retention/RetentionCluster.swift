@@ -93,7 +93,8 @@ package struct RetentionCluster {
     package mutating func restart(_ index: Int) {
         let node = nodes[index]
         nodes[index].planner = RetentionPlanner(
-            name: node.holder.name, zone: node.holder.zone, restored: Array(node.holdings.keys), now: now)
+            name: node.holder.name, zone: node.holder.zone, restored: Array(node.holdings.keys),
+            earlierHolders: node.planner.otherHolders, now: now)
         nodes[index].isRunning = true
         nodes[index].transfer = nil
         nodes[index].suppliers = Suppliers(lifetime: Self.offerLifetime)
