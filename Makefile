@@ -137,8 +137,8 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
 	@$(RELEASE) --product chunksim
-	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained fleet-ample mirror-slow-layer fleet-start simulated-fleet \
-		large-zstd large-memory
+	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained fleet-tight fleet-ample mirror-slow-layer fleet-start \
+		simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
 
 bench-cloud: release ## measure a rollout of PyTorch beside the fastest containerd, also on a cloud disk (root)

@@ -236,6 +236,9 @@ UNRETAINED_FLOOR = traffic("the least possible without retention (computed)", "f
 RETENTION = [
     UNRETAINED, UNRETAINED_FLOOR, traffic("the least possible with a full budget (computed)", "fleet-retained", "best_copies"),
     RETAINED, OF_BEST, MORNINGS, *safety("fleet-retained"),
+    traffic("the least possible with half that budget (computed)", "fleet-tight", "best_copies"),
+    traffic("with half that budget", "fleet-tight"), replace(OF_BEST, section="fleet-tight"), replace(MORNINGS, section="fleet-tight"),
+    *safety("fleet-tight"),
     AMPLE, replace(MORNINGS, section="fleet-ample"), *safety("fleet-ample"),
     Row("Disk space on the holders, per retained byte", "fleet-ample", "month", "stored_copies", COPIES),
     Row("PyTorch after `chunkctl retain --wait`", "retained-torch", "prepared"),

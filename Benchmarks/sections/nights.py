@@ -214,7 +214,7 @@ class Nights(FleetRollouts):
 
 
 class RetainedNights(Nights):
-    """The stable nodes are holders. They have no credentials, and their budgets are full after a third of the builds."""
+    """The stable nodes are holders. They have no credentials, and room for two copies of the first third of the builds."""
 
     def __init__(self, registry: MemoryRegistry, fleet: Fleet) -> None:
         fleet.cluster_settings["trustHolders"] = True
@@ -231,9 +231,17 @@ class RetainedNights(Nights):
             node.certify_as_holder()
         self.fleet.restart(*self.stable)
         month = super().play(builds)
-        best = foresight.least_download(self.uses, STABLE_NODES * budget // COPIES)
+        # The best choice wastes no room on second copies.
+        best = foresight.least_download(self.uses, STABLE_NODES * budget)
         return month | storage(self.stable) | {
             "budget_bytes": budget, "best_copies": best / month["distinct_bytes"], "of_best": month["registry_bytes"] / best}
+
+
+class TightNights(RetainedNights):
+    """Half that room, which is too little for one copy of every build."""
+
+    def budget(self, builds: list[Build]) -> int:
+        return super().budget(builds) // 2
 
 
 class AmpleNights(RetainedNights):
