@@ -47,8 +47,10 @@ struct BootstrapPlan {
     /// Blocks of the block area.
     private(set) var blocks = 0
     private(set) var inodeCount = 0
+    private let maxSize: Int
 
-    init(_ tree: FileTree) throws(ErofsError) {
+    init(_ tree: FileTree, maxSize: Int = Limits.maxBootstrapSize) throws(ErofsError) {
+        self.maxSize = maxSize
         locations = [Location](repeating: Location(), count: tree.inodes.count)
         guard case .directory = tree.inodes.first?.body else {
             throw ErofsError(.badDirectory, "root", "the first inode is not a directory")
@@ -125,8 +127,8 @@ struct BootstrapPlan {
         let slot = Int(Inode.slotSize)
         metadataSize = (end + slot - 1) / slot * slot
         // Superblock and device table take up to 65 blocks, and the metadata area ends with a whole one.
-        guard metadataSize + (blocks + 66) * Limits.blockSize <= Limits.maxBootstrapSize else {
-            throw ErofsError(.limitExceeded, "tree", "more than \(Limits.maxBootstrapSize) bytes of metadata")
+        guard metadataSize + (blocks + 66) * Limits.blockSize <= maxSize else {
+            throw ErofsError(.limitExceeded, "tree", "more than \(maxSize) bytes of metadata")
         }
     }
 

@@ -28,14 +28,16 @@ package struct BootstrapWriter {
     /// The bootstrap of `tree`, whose data lies on `devices`.
     ///
     /// - Parameter uuid: the volume's UUID, 16 bytes. For overlayfs, mounts with the same UUID are one volume.
+    /// - Parameter maxSize: a larger bootstrap is refused before any of it is written.
     package static func write(
-        _ tree: FileTree, devices: [Device], uuid: [UInt8] = [UInt8](repeating: 0, count: 16)
+        _ tree: FileTree, devices: [Device], uuid: [UInt8] = [UInt8](repeating: 0, count: 16),
+        maxSize: Int = Limits.maxBootstrapSize
     ) throws(ErofsError) -> [UInt8] {
         precondition(uuid.count == 16)
         guard devices.count <= Limits.maxFilesPerModel else {
             throw ErofsError(.limitExceeded, "devices", "\(devices.count), limit \(Limits.maxFilesPerModel)")
         }
-        let plan = try BootstrapPlan(tree)
+        let plan = try BootstrapPlan(tree, maxSize: maxSize)
         let table = Int(Superblock.offset + Superblock.size)
         func wholeBlocks(_ size: Int) -> Int { (size + blockSize - 1) / blockSize * blockSize }
         let metadata = wholeBlocks(table + devices.count * Int(DeviceSlot.size))

@@ -15,8 +15,6 @@ struct LayerDirectories {
 
     /// Limit of symbolic links in one path (path_resolution(7)).
     private static let maxLinks: Int = 40
-    /// Limit of names that all searches may look up. A new directory costs one for each layer that has its parent.
-    private static let maxSteps: Int = 64 << 20
     /// The cost of a lookup in `lower`, which may need system calls.
     private static let lowerSteps: Int = 32
 
@@ -28,10 +26,12 @@ struct LayerDirectories {
     private var roots: [Item] = []
     /// For directories of the current layer: the same path in lower layers, the nearest first, with the layer's root.
     private var counterparts: [Item: [(item: Item, root: Item)]] = [:]
-    private var steps: Int = 0
+    /// A new directory costs a step for each layer that has its parent.
+    private var steps: StepBudget
 
-    init(above lower: (any LowerLayers)?, root attributes: FileTree.Attributes) {
+    init(above lower: (any LowerLayers)?, root attributes: FileTree.Attributes, maxSize: Int) {
         self.lower = lower
+        steps = StepBudget(forTreeOf: maxSize, "the layers have too many directories that they do not list")
         roots = Array(0..<Item(lower?.count ?? 0))
         records = roots.map { Record(parent: $0, name: [], kind: .directory(attributes)) }
     }
@@ -98,10 +98,7 @@ struct LayerDirectories {
         var todo: [ArraySlice<UInt8>] = [name]
         var (at, links): (Item, Int) = (directory, 0)
         while let name = todo.popLast() {
-            steps += 1
-            guard steps <= Self.maxSteps else {
-                throw LayerError(.limitExceeded, "the layers have too many directories that they do not list")
-            }
+            try steps.take(reading: name.count)
             if name.elementsEqual([0x2E, 0x2E]) {
                 at = records[Int(at)].parent
                 continue
@@ -111,6 +108,7 @@ struct LayerDirectories {
             case .directory: at = item
             case .symlink(let target) where links < Self.maxLinks:
                 links += 1
+                try steps.take(reading: target.count)
                 if target.first == UInt8(ascii: "/") { at = root }
                 todo += target.split(separator: UInt8(ascii: "/")).filter { !$0.elementsEqual([0x2E]) }.reversed()
             case .symlink, .other: return item
@@ -123,10 +121,11 @@ struct LayerDirectories {
         if let known = names.node(at: place(NameIndex.hash(directory, name), directory, name)) { return known }
         guard let lower, root < lower.count else { return nil }
         let way: [Item] = sequence(first: directory) { [records] in records[Int($0)].parent }.prefix { $0 != root }
-        steps += Self.lowerSteps + way.count
+        try steps.take(Self.lowerSteps + way.count)
         let path: [[UInt8]] = way.reversed().map { records[Int($0)].name } + [Array(name)]
         guard var kind = try lower.entry(at: path, in: Int(root)) else { return nil }
         if case .directory(var attributes) = kind {
+            try steps.take(copying: attributes.xattrs)
             // The mark of an opaque directory belongs to its own layer.
             attributes.xattrs.removeAll {
                 $0.name.starts(with: "trusted.".utf8) || !FileTree.Xattr.isStorable($0.name)

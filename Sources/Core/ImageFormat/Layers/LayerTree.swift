@@ -17,9 +17,8 @@ package struct LayerTree {
 
     /// Limit of symbolic links that the path of one entry may lead through (path_resolution(7)).
     private static let maxLinks = 40
-    /// Limit of names that the paths of all entries may lead through. A path is walked only where it differs from the one
-    /// before, so an archive of 4 million entries needs less.
-    private static let maxSteps = 64 << 20
+    /// The default limit of memory, which is enough for 4 million names.
+    package static let maxSize: Int = 1 << 30
     private static let maxName = 255
     private static let maxTarget = 4095
     /// Blocks of one extent of a model's file: 1 GiB, so that the kernel's lengths fit in 32 bits.
@@ -65,7 +64,8 @@ package struct LayerTree {
     private let keepsWhiteouts: Bool
     private var current: Int32 = 0
     private var device: UInt16 = 0
-    private var steps = 0
+    /// A path is walked only where it differs from the one before, so an ordinary archive runs out of memory first.
+    private var steps: StepBudget
     private let maxSize: Int
     private var size = 0
     /// The directory of the last entry. Most entries follow others of their directory.
@@ -73,10 +73,11 @@ package struct LayerTree {
 
     /// The root directory belongs to root, with mode 0755, whatever the layers say: containerd makes it itself.
     ///
-    /// - Parameter maxSize: limit of memory in bytes, about. The default is enough for 4 million names.
-    package init(maxSize: Int = 1 << 30, above lower: (any LowerLayers)? = nil) {
+    /// - Parameter maxSize: limit of memory in bytes, about. The limit of time is in proportion to it.
+    package init(maxSize: Int = LayerTree.maxSize, above lower: (any LowerLayers)? = nil) {
         self.maxSize = maxSize
-        directories = LayerDirectories(above: lower, root: Self.rootAttributes)
+        steps = StepBudget(forTreeOf: maxSize, "the layers have too many long paths, or entries that repeat others")
+        directories = LayerDirectories(above: lower, root: Self.rootAttributes, maxSize: maxSize)
         (isSingle, keepsWhiteouts) = (lower != nil, lower?.count ?? 0 > 0)
         nodes.append(Node(name: [], parent: 0, inode: 0, isDirectory: true, layer: 0))
         contents.append(Content(attributes: Self.rootAttributes, body: nil))
@@ -113,15 +114,15 @@ package struct LayerTree {
         let known = child(parent, name[...])
         if case .hardLink(let path) = entry.kind {
             let inode = try target(of: path, entry)
-            if let known, nodes[Int(known)].inode == inode { return merge(entry.attributes, into: inode) }
+            if let known, nodes[Int(known)].inode == inode { return try merge(entry.attributes, into: inode) }
             if let known { remove(known) }
-            merge(entry.attributes, into: inode)
+            try merge(entry.attributes, into: inode)
             return insert(name, inode, in: parent)
         }
         if let known, isDirectory(known), case .directory = entry.kind {
             let inode = Int(nodes[Int(known)].inode)
             guard nodes[Int(known)].layer == current else { return try reopen(known, entry.attributes) }
-            merge(entry.attributes, into: Int32(inode))
+            try merge(entry.attributes, into: Int32(inode))
             return directories.update(nodes[Int(known)].item, contents[inode].attributes)
         }
         if let known { remove(known) }
@@ -189,8 +190,9 @@ package struct LayerTree {
     }
 
     /// Gives an inode of this layer the attributes of a further entry.
-    private mutating func merge(_ new: FileTree.Attributes, into inode: Int32) {
+    private mutating func merge(_ new: FileTree.Attributes, into inode: Int32) throws(LayerError) {
         let content: Content = contents[Int(inode)]
+        try steps.take(copying: content.attributes.xattrs)
         contents[Int(inode)].attributes = UnpackedAttributes(content.attributes, content.body).applying(new)
     }
 
@@ -198,8 +200,11 @@ package struct LayerTree {
     private mutating func created(
         _ body: FileTree.Body?, _ attributes: FileTree.Attributes, in parent: Int32
     ) throws(LayerError) -> FileTree.Attributes {
-        let new: UnpackedAttributes = UnpackedAttributes(
-            new: body, in: contents[Int(nodes[Int(parent)].inode)].attributes)
+        let directory: FileTree.Attributes = contents[Int(nodes[Int(parent)].inode)].attributes
+        // The directory's are searched for a default ACL.
+        try steps.take(directory.xattrs.count)
+        try steps.take(copying: attributes.xattrs)
+        let new: UnpackedAttributes = UnpackedAttributes(new: body, in: directory)
         // An inherited access ACL is copied, a default ACL is shared.
         size += new.attributes.xattrs.first?.value.count ?? 0
         try checkSize()
@@ -237,7 +242,7 @@ package struct LayerTree {
         switch whiteout {
         case .ignored: return
         // overlayfs ignores the marker in the root of a layer.
-        case .opaque: if parent != Self.root { hideEarlier(in: parent) }
+        case .opaque: if parent != Self.root { try hideEarlier(in: parent) }
         case .file(let name):
             guard let node = child(parent, name[...]) else {
                 // It hides nothing, but ends the search of a higher layer for a directory's attributes.
@@ -255,7 +260,7 @@ package struct LayerTree {
                 }
             } else if isDirectory(node) {
                 // A whiteout never hides what its own layer has.
-                hideEarlier(in: node)
+                try hideEarlier(in: node)
             }
         }
     }
@@ -273,7 +278,7 @@ package struct LayerTree {
     }
 
     /// Removes everything in a directory that only earlier layers have.
-    private mutating func hideEarlier(in directory: Int32) {
+    private mutating func hideEarlier(in directory: Int32) throws(LayerError) {
         var pending = [directory]
         while let directory = pending.popLast() {
             // A second marker of a layer finds nothing more.
@@ -281,6 +286,7 @@ package struct LayerTree {
             nodes[Int(directory)].opaqueLayer = current
             var child = nodes[Int(directory)].firstChild
             while child >= 0 {
+                try steps.take(1)
                 if nodes[Int(child)].isAlive {
                     if nodes[Int(child)].layer != current {
                         remove(child)
@@ -315,10 +321,7 @@ package struct LayerTree {
         var way = [Self.root]
         var links = 0
         while let name = todo.popLast() {
-            steps += 1
-            guard steps <= Self.maxSteps else {
-                throw LayerError(.limitExceeded, "the paths of the layers are too long")
-            }
+            try steps.take(reading: name.count)
             if name.elementsEqual([0x2E, 0x2E]) {
                 if way.count > 1 { way.removeLast() }
                 continue
@@ -336,6 +339,7 @@ package struct LayerTree {
                 guard links <= Self.maxLinks else {
                     throw LayerError(.conflict, "too many symbolic links in the path \(LayerError.quote(Array(path)))")
                 }
+                try steps.take(reading: target.count)
                 if target.first == UInt8(ascii: "/") { way = [Self.root] }
                 let parts = target.split(separator: UInt8(ascii: "/")).filter { !$0.elementsEqual([0x2E]) }
                 todo += parts.reversed()

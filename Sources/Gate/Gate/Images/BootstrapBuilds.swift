@@ -65,28 +65,34 @@ struct BuiltBootstrap: Sendable {
 /// The threads that build bootstraps and check large metadata, without `ImageAdmin.turn`.
 final class BootstrapBuilds: Sendable {
     private let bootstraps: Bootstraps
-    /// Classes by the bytes of headers, so that no build waits for a much longer one. A file has at least 512. An image
-    /// gets one thread of each class. There are few, since a build holds its tree in memory.
-    private let classes: [(limit: UInt64?, queues: SerialQueues<Digest>)] = [
-        (32 << 20, SerialQueues("bootstraps", threads: 2, capacity: 256)),
-        (256 << 20, SerialQueues("big-bootstrap", threads: 2, capacity: 256)),
-        (nil, SerialQueues("max-bootstrap", threads: 2, capacity: 256)),
-    ]
+    /// Classes by cost, in bytes of ordinary headers, so that no build waits for a much longer one. A file has at least
+    /// 512. An image gets one thread of each class. There are few, since a build holds its tree in memory.
+    private let classes: [(limit: UInt64?, queues: SerialQueues<Digest>)]
 
-    init(store: Store, turn: ImageTurn) { bootstraps = Bootstraps(store: store, turn: turn) }
+    /// - Parameter limits: those of all classes but the last.
+    init(store: Store, turn: ImageTurn, limits: [UInt64] = [32 << 20, 256 << 20]) {
+        bootstraps = Bootstraps(store: store, turn: turn)
+        classes =
+            zip(limits, ["bootstraps", "big-bootstrap"]).map { ($0, SerialQueues($1, threads: 2, capacity: 256)) }
+            + [(nil, SerialQueues("max-bootstrap", threads: 2, capacity: 256))]
+    }
 
     func start() throws(SystemError) { for (_, queues) in classes { try queues.start() } }
 
-    /// Queues a build, which each class passes to the next if it is too large. `resume` is called on its thread, without
-    /// the turn.
+    /// Queues a build, which each class passes to the next if its headers are too large or it exceeds its `BuildBudget`.
+    /// `resume` is called on its thread, without the turn.
     func add(
         _ recipe: BootstrapRecipe, toClass number: Int = 0, _ resume: @escaping @Sendable (BuiltBootstrap) -> Void
     ) throws(StoreError) {
         try add(to: classes[number].queues, recipe.image) { [self] in
             let directory: StoreDirectory = bootstraps.store.directory
-            guard let limit: UInt64 = classes[number].limit, exceeds(limit, recipe) else {
-                return resume(
-                    BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in try bootstraps.build(recipe) })
+            let limit: UInt64? = classes[number].limit
+            if limit.map({ headersExceed($0, recipe) }) != true {
+                let budget = BuildBudget(limit)
+                let built = BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in
+                    try bootstraps.build(recipe, within: budget)
+                }
+                if !budget.isExceeded { return resume(built) }
             }
             do throws(StoreError) { try add(recipe, toClass: number + 1, resume) } catch {
                 resume(BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in throw error })
@@ -108,10 +114,8 @@ final class BootstrapBuilds: Sendable {
     }
 
     /// The headers are decompressed up to the limit, since a megabyte can hold gigabytes of them.
-    private func exceeds(_ limit: UInt64, _ recipe: BootstrapRecipe) -> Bool {
+    private func headersExceed(_ limit: UInt64, _ recipe: BootstrapRecipe) -> Bool {
         struct Exceeded: Error {}
-        // A bootstrap has about an eighth of the bytes for a file.
-        if case .native(let image) = recipe.kind { return image.bootstrapSize > limit / 8 }
         var bytes: UInt64 = 0
         func count(_ more: UInt64) throws {
             bytes += more

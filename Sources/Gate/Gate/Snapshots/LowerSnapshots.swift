@@ -14,15 +14,17 @@ final class LowerSnapshots: LowerLayers {
     private let ids: [UInt64]
     private let store: Store
     private let turn: ImageTurn
+    private let budget: BuildBudget
     private var sources: [Int: Source] = [:]
     /// Why a snapshot could not be read. That is no fault of the new layer.
     private(set) var failure: StoreError?
 
     /// - Parameter turn: taken to load a layer, which must not overlap its removal.
-    init(_ ids: [UInt64], in store: Store, turn: ImageTurn) {
+    init(_ ids: [UInt64], in store: Store, turn: ImageTurn, budget: BuildBudget) {
         self.ids = ids
         self.store = store
         self.turn = turn
+        self.budget = budget
     }
 
     var count: Int { ids.count }
@@ -48,6 +50,7 @@ final class LowerSnapshots: LowerLayers {
                 try Directory.open("\(id)/fs", beneath: Directory.open(store.directory.root + "/snapshots")))
         }
         let image: StoredImage = try turn.withLock { [store] _ throws(StoreError) in try store.images.image(digest) }
+        try budget.charge(reading: image.bootstrapSize)
         var bytes: [UInt8] = []
         try store.records.withBootstrap(of: image) { bytes = Array($0) }
         return .layer(try BootstrapTree(bytes, devices: image.blobs.map(\.boundaries.rawSize)))
