@@ -304,7 +304,7 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
             #expect(await fixture.service.slowMountWasCancelled())
         }
         let answer = try #require(try await pull("r/a:1"))
-        #expect(answer.contains("{\"result\":{\"apiVersion\":\"chunkd/v1\",\"outcome\":\"registryBusy\"}}\n"))
+        #expect(answer.contains("{\"result\":{\"apiVersion\":\"chunkd/v1\",\"outcome\":\"nodeUnavailable\"}}\n"))
         await fixture.end()
     }
 

@@ -114,7 +114,7 @@ final class FakeService: ControlService {
         _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> ContainerPullReply {
         _ = try await mount(MountRequest(reference: request.reference))
-        return ContainerPullReply(outcome: .registryBusy)
+        return ContainerPullReply(outcome: .nodeUnavailable)
     }
 
     func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {

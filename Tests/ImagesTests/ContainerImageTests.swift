@@ -75,8 +75,8 @@ struct ContainerImageTests {
                 try await agent.service.containerImage(
                     ContainerImageRequest(manifestDigest: pushed, reference: reference))
             }
-            #expect(away?.code == .registrySilent, "it has answered before, and will again")
-            #expect(count(agent, .postponed) == 1)
+            #expect(away?.code == .unreachable, "containerd may have another source")
+            #expect(count(agent, .undecided) == 1)
         }
         // This chunkd has never reached it: containerd may.
         try await fixture.run { agent in
@@ -89,7 +89,7 @@ struct ContainerImageTests {
         }
     }
 
-    @Test("with the mirror in front of every registry, no pull is postponed: containerd has reached the registry")
+    @Test("with the mirror in front of every registry, containerd also gets a pull whose registry is silent")
     func neverPostponed() async throws {
         let fixture = try AgentFixture()
         let image = try await image(fixture, "lazy")
@@ -106,11 +106,11 @@ struct ContainerImageTests {
                     ContainerImageRequest(manifestDigest: SHA256.hash([1]), reference: image.reference))
             }
             #expect(error?.code == .unreachable)
-            #expect(count(agent, .postponed) == 0 && count(agent, .undecided) == 1)
+            #expect(count(agent, .undecided) == 1)
         }
     }
 
-    @Test("while a registry gives no manifests, an image that may be chunkd's is put off, and an ordinary one is not")
+    @Test("while a registry gives no manifests, an image that may be chunkd's is undecided, and an ordinary one is not")
     func badMinute() async throws {
         let fixture = try AgentFixture()
         let registry = try PythonServer.start(module: "limited_registry")
@@ -124,14 +124,14 @@ struct ContainerImageTests {
                 }
             }
             let start = ContinuousClock.now
-            #expect(await ask("chunkd", 1)?.code == .registryBusy)
+            #expect(await ask("chunkd", 1)?.code == .unreachable)
             #expect(await ask("ordinary", 2)?.code == .unsupported)
             #expect(ContinuousClock.now - start < .seconds(10), "it waited as the registry wished")
-            #expect(count(agent, .postponed) == 1 && count(agent, .oci) == 1)
+            #expect(count(agent, .undecided) == 1 && count(agent, .oci) == 1)
             let requests = registry.log.count
             #expect(await ask("ordinary", 2)?.code == .unsupported)
             #expect(registry.log.count == requests, "it was known")
-            #expect(await ask("chunkd", 2)?.code == .registryBusy, "another repository's byte decided")
+            #expect(await ask("chunkd", 2)?.code == .unreachable, "another repository's byte decided")
         }
     }
 

@@ -62,9 +62,9 @@ struct PullFallbackTests {
             #expect(try await outcome(odd.manifestDigest, odd.reference) == .leftToContainerd)
             #expect(try await outcome(SHA256.hash([1]), native.reference) == .undecided)
             fixture.registry.stop()
-            #expect(try await outcome(SHA256.hash([2]), native.reference) == .registrySilent)
-            for result in [ContainerImageResult.mounted, .oci, .undecided, .postponed] {
-                #expect(agent.metrics.containerImages[result.rawValue].value == 1, "\(result)")
+            #expect(try await outcome(SHA256.hash([2]), native.reference) == .undecided)
+            for (result, count) in [ContainerImageResult.mounted: 1, .oci: 1, .undecided: 2] {
+                #expect(agent.metrics.containerImages[result.rawValue].value == count, "\(result)")
             }
         }
     }
@@ -87,7 +87,9 @@ struct PullFallbackTests {
                 _ = await pull.result
             }
             #expect(
-                await Wait.eventually(.seconds(20)) { await images.table.status(of: native.manifest) == .served(.cached) })
+                await Wait.eventually(.seconds(20)) {
+                    await images.table.status(of: native.manifest) == .served(.cached)
+                })
             #expect(await images.opener.hydrator.jobs.isEmpty)
         }
     }

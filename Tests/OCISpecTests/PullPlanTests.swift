@@ -38,17 +38,17 @@ struct PullPlanTests {
         }
     }
 
-    @Test("after an error, containerd proceeds only with an OCI image or when a retry cannot help")
+    @Test("after an error, containerd proceeds unless it cannot finish the pull")
     func failures() {
-        func outcome(_ kind: PullPlan.Failure.Kind, isChain: Bool = false, _ cause: PullOutcome? = nil) -> PullOutcome {
+        func outcome(_ kind: PullPlan.Failure.Kind, isChain: Bool = false, isOfNode: Bool = false) -> PullOutcome {
             var failure = PullPlan.Failure()
-            (failure.kind, failure.isChain, failure.transientCause) = (kind, isChain, cause)
+            (failure.kind, failure.isChain, failure.isOfNode) = (kind, isChain, isOfNode)
             return PullPlan.outcome(after: failure)
         }
-        #expect(outcome(.oci, .registryBusy) == .leftToContainerd)
+        #expect(outcome(.oci) == .leftToContainerd && outcome(.oci, isOfNode: true) == .leftToContainerd)
         #expect(outcome(.oci, isChain: true) == .failed)
-        #expect(outcome(.native, .registryBusy) == .failed)
-        #expect(outcome(.unknown, .registryBusy) == .registryBusy)
+        #expect(outcome(.native) == .failed)
+        #expect(outcome(.unknown, isOfNode: true) == .nodeUnavailable)
         #expect(outcome(.unknown) == .undecided)
     }
 }

@@ -322,6 +322,7 @@ import Testing
             Issue.record("accepted \(mode)")
         } catch {
             #expect(error.code == code, "\(error)")
+            if code == .tooLarge { #expect(error.message.contains("\(server.host)/\(mode)"), "\(error)") }
         }
     }
 

@@ -84,10 +84,9 @@ struct AgentClientTests {
         #expect(try await pull([result("leftToContainerd")]) == .oci)
         #expect(try await pull([result("undecided")]).undecided != nil)
         for outcome in ["failed", "nodeUnavailable"] { #expect(try await pull([result(outcome)]).unavailable != nil) }
-        for (outcome, words) in [("registryFailing", "5xx"), ("registrySilent", "responding"), ("registryBusy", "429")]
-        {
-            let reason = try #require(try await pull([result(outcome)]).unavailable)
-            #expect(reason.contains(words) && reason.contains("r.example:5000"))
+        // Release 0.5.0 names a registry's errors, which must not fail the pull.
+        for outcome in ["registryFailing", "registrySilent", "registryBusy"] {
+            #expect(try await pull([result(outcome)]).undecided != nil)
         }
     }
 
@@ -175,11 +174,9 @@ struct AgentClientTests {
         let last = try #require(requests.withLock { $0.last })
         #expect(last.hasPrefix("POST /v1/container-images ") && last.contains("\"repeats\":true"))
         #expect(try await pull([404, 422].map(status)) == .oci)
-        for code in [404, 502] { #expect(try await pull([404, code].map(status)).undecided != nil) }
-        for (code, words) in [
-            (503, "now"), (504, "now"), (507, "now"), (520, "5xx"), (521, "responding"), (529, "429"),
-        ] {
-            #expect(try await pull([404, code].map(status)).unavailable?.contains(words) == true, "\(code)")
+        for code in [404, 502, 520, 521, 529] { #expect(try await pull([404, code].map(status)).undecided != nil) }
+        for code in [503, 504, 507] {
+            #expect(try await pull([404, code].map(status)).unavailable?.contains("now") == true, "\(code)")
         }
         // It is upgraded in the middle of the pull.
         #expect(try await pull([status(404), status(522), "", result("mounted")]) == .mounted)

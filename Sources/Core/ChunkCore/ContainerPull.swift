@@ -34,16 +34,10 @@ package enum PullOutcome: String, Codable, CaseIterable, Sendable {
     case mounted
     /// containerd downloads and unpacks the image.
     case leftToContainerd
-    /// chunkd cannot find out what the image is, and a retry would not help. containerd tries to pull it.
+    /// chunkd cannot find out what the image is. containerd may have other sources, and tries to pull it.
     case undecided
     /// Only chunkd can provide the image, and it could not.
     case failed
     /// The image may be native, and chunkgate is unavailable, timed out or has no space.
     case nodeUnavailable
-    /// The image may be native, and the registry returns 5xx.
-    case registryFailing
-    /// The image may be native, and the registry does not respond.
-    case registrySilent
-    /// The image may be native, and the registry returns 429.
-    case registryBusy
 }

@@ -62,8 +62,8 @@ package struct PullPlan: Equatable, Sendable {
         package var kind: Kind = .unknown
         /// Only lower layers were requested. containerd has snapshots of them, so it would not unpack them.
         package var isChain: Bool = false
-        /// The outcome that names the error's cause, if a retry may succeed.
-        package var transientCause: PullOutcome?
+        /// The error came from chunkgate or the disk, which containerd needs too.
+        package var isOfNode: Bool = false
 
         package init() {}
     }
@@ -73,8 +73,8 @@ package struct PullPlan: Equatable, Sendable {
         switch failure.kind {
         case .oci where !failure.isChain: .leftToContainerd
         case .oci, .native: .failed
-        // containerd would download a native image in vain, so it proceeds only if waiting cannot help.
-        case .unknown: failure.transientCause ?? .undecided
+        // containerd may have sources that chunkd lacks. A native image fails there, and the kubelet retries it.
+        case .unknown: failure.isOfNode ? .nodeUnavailable : .undecided
         }
     }
 }

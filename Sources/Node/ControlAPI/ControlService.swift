@@ -96,12 +96,6 @@ package struct ControlError: Error, Codable, Equatable, Sendable, CustomStringCo
         case gateAway
         /// An image for containers was built by chunkd but cannot be mounted now. HTTP 503.
         case imageFailed
-        /// The registry answers 429, so it is not known whether chunkd built an image for containers. HTTP 529.
-        case registryBusy
-        /// The registry answers 5xx, so it is not known whether chunkd built an image for containers. HTTP 520.
-        case registryFailing
-        /// The registry does not answer, so it is not known whether chunkd built an image for containers. HTTP 521.
-        case registrySilent
         /// The layers of an image for containers are still being pulled: the same request has to come again. HTTP 522.
         case stillPulling
         /// The cache is full and nothing can be evicted. HTTP 507.
@@ -126,10 +120,7 @@ package struct ControlError: Error, Codable, Equatable, Sendable, CustomStringCo
             case .agentAway, .internal: 500
             case .integrity, .unauthorized, .unreachable: 502
             case .gateAway, .imageFailed: 503
-            case .registryFailing: 520
-            case .registrySilent: 521
             case .stillPulling: 522
-            case .registryBusy: 529
             case .deadline: 504
             case .noSpace: 507
             }

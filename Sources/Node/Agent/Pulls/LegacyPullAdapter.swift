@@ -23,14 +23,8 @@ final class LegacyPullAdapter: Sendable {
             throw ControlError(.stillPulling, "the layers of \(request.reference) are being pulled")
         }
         guard var error = result.error else { return ContainerImageReply(manifestDigest: request.manifestDigest) }
-        switch result.outcome {
         // Any other status would make containerd download the image.
-        case .failed where ![503, 504, 507].contains(error.code.httpStatus): error.code = .imageFailed
-        case .registryFailing: (error.code, error.hint) = (.registryFailing, "the pull must be retried")
-        case .registrySilent: (error.code, error.hint) = (.registrySilent, "the pull must be retried")
-        case .registryBusy: (error.code, error.hint) = (.registryBusy, "the pull must be retried")
-        default: break
-        }
+        if result.outcome == .failed, ![503, 504, 507].contains(error.code.httpStatus) { error.code = .imageFailed }
         throw error
     }
 }

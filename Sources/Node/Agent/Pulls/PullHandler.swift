@@ -41,7 +41,6 @@ final class PullHandler: Sendable {
     private let registry: RegistryClient
     /// The images that are known to be native or ordinary, from the mirror or from earlier requests.
     let manifests: ManifestNotes
-    private let mirrorsEveryRegistry: Bool
     private let metrics: AgentMetrics
     private let logger: Logger
     /// A download outlives its last request by a minute, since containerd asks for one layer after the other. That of an
@@ -51,12 +50,10 @@ final class PullHandler: Sendable {
     private let dockerHubLimitedUntil: Mutex<ContinuousClock.Instant?> = Mutex(nil)
 
     init(
-        images: ImageService, registry: RegistryClient, manifests: ManifestNotes, mirrored: [String],
-        metrics: AgentMetrics, logger: Logger
+        images: ImageService, registry: RegistryClient, manifests: ManifestNotes, metrics: AgentMetrics, logger: Logger
     ) {
         (self.images, self.registry, self.manifests) = (images, registry, manifests)
         (self.metrics, self.logger) = (metrics, logger)
-        mirrorsEveryRegistry = mirrored.contains(MirrorRequest.everyRegistry)
     }
 
     /// Returns when containerd can have the lowest layer that it lacks, or the pull has ended.
@@ -266,7 +263,7 @@ final class PullHandler: Sendable {
         }
         var failure: PullPlan.Failure = PullPlan.Failure()
         failure.isChain = request.chain != nil
-        failure.transientCause = transientCause(of: error, reference)
+        failure.isOfNode = [.gateAway, .deadline, .noSpace].contains(ControlError.from(error).code)
         failure.kind = kind == .unknown ? await inferKind(from: error, request, reference) : kind
         let outcome: PullOutcome = PullPlan.outcome(after: failure)
         guard outcome == .leftToContainerd else {
@@ -294,22 +291,23 @@ final class PullHandler: Sendable {
             // chunkd can parse the manifest of every image that it has built.
             if error is LeftToContainerd || ControlError.from(error).code == .unsupported { return .oci }
             if manifests.find(request.manifestDigest, in: reference)?.isOCI == true { return .oci }
-            // A registry that limits manifests, or has lost some, may still serve layers. One that rejects chunkd does not.
-            let mayServeLayers: Bool = !(error is RegistryError) || transientCause(of: error, reference) != nil
-            if mayServeLayers, await isOCI(request, reference) { return .oci }
+            if (error as? RegistryError).map(Self.mayServeLayers) ?? true, await isOCI(request, reference) {
+                return .oci
+            }
         }
         // A native image that is damaged or of a later version.
         return (error as? AgentError)?.code == .image ? .native : .unknown
     }
 
+    /// A registry that limits manifests, or fails them, may still serve layers. One that rejects chunkd does not, and one
+    /// that is silent would only delay containerd's attempt.
+    private static func mayServeLayers(after error: RegistryError) -> Bool {
+        [.rateLimited, .serverError, .circuitOpen].contains(error.code) || error.transfer == .connectionReset
+    }
+
     /// Names the cause and the cure, since containerd's own message names neither.
     private func report(_ error: any Error, _ request: ContainerPullRequest, _ outcome: PullOutcome) {
-        let result: ContainerImageResult =
-            switch outcome {
-            case .failed: .failed
-            case .registryFailing, .registrySilent, .registryBusy: .postponed
-            default: .undecided
-            }
+        let result: ContainerImageResult = outcome == .failed ? .failed : .undecided
         count(result)
         let failure: PullFailure = PullFailure(error)
         var metadata: Logger.Metadata = [
@@ -321,21 +319,6 @@ final class PullHandler: Sendable {
         }
         logger.error("cannot mount an image for containers", metadata: metadata)
         metrics.events.note(.mountFailed, request.reference, "\(failure.cause): \(failure.cure)")
-    }
-
-    /// The outcome for an error that may be gone at the next attempt; nil for other errors.
-    private func transientCause(of error: any Error, _ reference: Reference) -> PullOutcome? {
-        if [.gateAway, .deadline, .noSpace].contains(ControlError.from(error).code) { return .nodeUnavailable }
-        // containerd has the manifest and did not get it from the mirror, so it reaches a registry that chunkd does not.
-        if mirrorsEveryRegistry { return nil }
-        return switch (error as? RegistryError)?.code {
-        case .rateLimited: .registryBusy
-        case .serverError: .registryFailing
-        // If chunkd has never reached a registry, it may never be able to. containerd may reach it, and goes on.
-        case .circuitOpen: registry.hasAnswered(reference.registry) ? .registryFailing : nil
-        case .unreachable: registry.hasAnswered(reference.registry) ? .registrySilent : nil
-        default: nil
-        }
     }
 
     /// Whether an earlier manifest or the image's first layer shows that chunkd did not build it. A bootstrap begins with

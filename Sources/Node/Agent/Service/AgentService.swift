@@ -55,7 +55,7 @@ package final class AgentService: ControlService {
         BypassedPulls.declareMetric(in: node.metrics.registry, of: bypassedPulls)
         puller = PullHandler(
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
-            mirrored: mirrored, metrics: node.metrics, logger: node.logger)
+            metrics: node.metrics, logger: node.logger)
         tagChecks = MirrorReach.tagChecks(settings)
         legacyPulls = LegacyPullAdapter(puller)
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)

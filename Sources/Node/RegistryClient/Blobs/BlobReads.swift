@@ -167,12 +167,6 @@ extension RegistryClient {
         noteIgnoredRange(call.endpoint.origin)
     }
 
-    /// Whether the registry, or a mirror of it, has answered anything since this client was made.
-    package func hasAnswered(_ registry: String) -> Bool {
-        guard let endpoints = try? configuration.pullEndpoints(of: registry) else { return false }
-        return endpoints.contains { endpoint in withHealth(endpoint.origin) { $0.hasAnswered } }
-    }
-
     /// Remembers a host that ignores Range, and tells the observer once.
     private func noteIgnoredRange(_ origin: HTTPURL.Origin) {
         let isNew = withHealth(origin) { health in

@@ -411,6 +411,7 @@ extension RegistryClient {
             ": the server does not speak TLS. If it is a plain-HTTP registry, set registries.\(registry).plainHTTP: true and "
                 + "reload chunkd"
         case .tls: ": the server must support TLS 1.2 or later. If it requires a client certificate, set clientCert"
+        case .bodyTooLarge: " in a response for \(call.imageName ?? registry)"
         default: ""
         }
     }
@@ -432,7 +433,6 @@ extension RegistryClient {
         note(call, origin, label, result.bytesReceived, elapsed)
         // A 5xx counts against the repository only: behind a proxy one repository may fail while all others work.
         let isGood = status < 500
-        withHealth(origin) { $0.hasAnswered = true }
         for repository in Set([nil, call.repository]) where isGood || repository != call.repository {
             if withHealth(origin, repository, { $0.succeeded() }) {
                 observer(.circuit(host: origin.authority, isOpen: false))

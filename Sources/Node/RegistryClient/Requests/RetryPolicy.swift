@@ -60,8 +60,6 @@ package struct HostHealth: Sendable {
     package var ignoresRange = false
     /// The error of the last failed request.
     package var lastFailure = ""
-    /// Whether the host has ever answered, even with an error.
-    package var hasAnswered = false
 
     package init(policy: RetryPolicy) {
         self.policy = policy

@@ -65,7 +65,7 @@ struct AgentClient: Sendable {
         guard let line = response.body.split(separator: UInt8(ascii: "\n")).last,
             let last = try? JSONDecoder().decode(LastLine.self, from: Data(line))
         else { throw ControlSocket.Failure.invalid }
-        return Answer(last.result.outcome, request)
+        return Answer(last.result.outcome)
     }
 
     /// Sends chunksnap's counters. A failure loses nothing, because the next report has the totals again.
@@ -75,21 +75,13 @@ struct AgentClient: Sendable {
 }
 
 extension AgentClient.Answer {
-    init(_ outcome: PullOutcome, _ request: ContainerPullRequest) {
-        func registry(_ trouble: String) -> Self {
-            .unavailable(
-                "\(request.reference.prefix { $0 != "/" }) \(trouble), so chunkd cannot tell yet whether it has to "
-                    + "mount this image: pull it again")
-        }
+    init(_ outcome: PullOutcome) {
         self =
             switch outcome {
             case .mounted: .mounted
             case .leftToContainerd: .oci
             case .undecided: .undecided("chunkd cannot get its manifest: see its log")
             case .failed, .nodeUnavailable: .unavailable("chunkd cannot mount it now: see its log")
-            case .registryFailing: registry("returns server errors (5xx)")
-            case .registrySilent: registry("is not responding")
-            case .registryBusy: registry("is rate limiting requests (429)")
             }
     }
 }

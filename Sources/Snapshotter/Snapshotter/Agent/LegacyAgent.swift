@@ -11,8 +11,7 @@ extension AgentClient {
 
     private static let stillPulling: UInt = 522
     private static let outcomes: [UInt: PullOutcome] = [
-        200: .mounted, 422: .leftToContainerd, 503: .failed, 504: .failed, 507: .failed, 520: .registryFailing,
-        521: .registrySilent, 529: .registryBusy,
+        200: .mounted, 422: .leftToContainerd, 503: .failed, 504: .failed, 507: .failed,
     ]
 
     func pollLegacyAgent(_ pull: ContainerPullRequest, until deadline: NIODeadline) async throws -> Answer {
@@ -21,7 +20,7 @@ extension AgentClient {
             chain: pull.chain)
         while true {
             let status: UInt = try await socket.post(request, to: "/v1/container-images", until: deadline).status
-            if status != Self.stillPulling { return Answer(Self.outcomes[status] ?? .undecided, pull) }
+            if status != Self.stillPulling { return Answer(Self.outcomes[status] ?? .undecided) }
             try await Task.sleep(for: pause)
         }
     }
