@@ -63,7 +63,7 @@ def blocked_read_seconds(host: Host, base: Image) -> float:
 def restarts(host: Host, base: Image) -> list[float]:
     waits = [blocked_read_seconds(host, base) for _ in range(RESTARTS)]
     # The agent looks for peers during its first seconds.
-    rig.until(TIMEOUT, "the agent's startup is complete", lambda: "startup complete" in host.log("chunkd").rpartition('"ready"')[2])
+    rig.until(TIMEOUT, "the agent's startup is complete", lambda: "startup complete" in host.log("chunkd").rpartition('"serving"')[2])
     return waits
 
 

@@ -61,6 +61,20 @@ def builds(registry, repository="app"):
     return [registry.push(f"{repository}:{tag}", [base, layer(1)]) for tag in (1, 2)]
 
 
+def test_restarted_node_is_a_source_once_it_is_ready(fleet, registry):
+    first, second = mirrors(fleet, 2)
+    images = [registry.push(f"app-{number}:1", [layer(1)]) for number in range(8)]
+    for image in images:
+        first.containerd.pull(image)
+    first.processes.pop("chunkd").stop()
+    first.configure()
+    first.start("chunkd")
+    rig.until(60, "the agent is ready", lambda: '"ready"' in first.log("chunkd").rpartition('"serving"')[2])
+    # At the limit of 15 s, it would be ready whatever it has announced.
+    assert '"announced":"true"' in first.log("chunkd").rpartition('"ready"')[2]
+    assert copies(registry, images[-1], second) < 0.05
+
+
 @pytest.mark.parametrize(("repository", "discards_layers"), [("app", True), pytest.param("private/app", False, marks=pytest.mark.long)])
 def test_new_node_takes_the_base_from_a_peer(fleet, registry, repository, discards_layers):
     fleet.discards_layers = discards_layers

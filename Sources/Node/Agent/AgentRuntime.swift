@@ -252,7 +252,8 @@ package final class AgentRuntime: Sendable {
         await metricsEndpoint?.run(
             gate: gate, cluster: cluster,
             obstacle: { [startup, run = settings.runDirectory] in startup.obstacle(query: $0, runDirectory: run) },
-            onShortage: onShortage)
+            announcement: { [startup] in startup.announcementObstacle }, onShortage: onShortage)
+        cluster?.beginRestoring(.blobs)
         try await cluster?.run(EventLoops.peers, onShortage: onShortage)
         // Readers may be waiting for the gate's connection.
         await mirror?.run(waitsForImages: false, socket: PodEnvironment().mirrorSocket, onShortage: onShortage)
@@ -262,7 +263,7 @@ package final class AgentRuntime: Sendable {
         await hubServer?.run(onShortage: onShortage)
         try gate.start()
         logger.info(
-            "ready",
+            "serving",
             metadata: [
                 "version": "\(chunkdVersion)", "control": "\(settings.controlSocket)",
                 "metricsPort": "\(metricsEndpoint?.port.map(String.init) ?? "off")",
@@ -286,6 +287,7 @@ package final class AgentRuntime: Sendable {
             tasks.addTask {
                 await withDiscardingTaskGroup { background in
                     background.addTask { await self.startup.run() }
+                    background.addTask { await self.shareStoredBlobs() }
                     background.addTask { await self.services.followRemovals() }
                     background.addTask {
                         await self.images.dependencies.publicManifests?.reviewEarlierRecords(with: self.registry)
@@ -303,6 +305,12 @@ package final class AgentRuntime: Sendable {
         logger.info("stopping")
         await control.stop()
         try result?.get()
+    }
+
+    private func shareStoredBlobs() async {
+        await mirror?.waitUntilRestored()
+        await containerdBlobs?.restore()
+        await cluster?.endRestoring(.blobs)
     }
 
     /// Applies the settings that a reload can change (`SettingsTable`). All others stay as they were at the start.

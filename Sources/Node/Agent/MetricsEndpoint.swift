@@ -9,8 +9,8 @@ import Settings
 import Synchronization
 import Telemetry
 
-/// Serves the agent's metrics and probes. The agent is ready while it is connected to the gate, unless its
-/// certificate files have never been usable. That stops a broken rollout.
+/// Serves the agent's metrics and probes. The agent is ready while it is connected to the gate, once it has announced its
+/// stored content. It is not if its certificate files have never been usable, which stops a broken rollout.
 final class MetricsEndpoint: Sendable {
     let servedPort: ServedPort
     private let address: AgentSettings.ListenAddress
@@ -26,10 +26,10 @@ final class MetricsEndpoint: Sendable {
     /// Nil until the port could be opened.
     var port: Int? { telemetry.withLock { $0?.port } }
 
-    /// `obstacle` says what the node's start waits for.
+    /// `obstacle` says what the node's start waits for, and `announcement` why peers may not find its content yet.
     func run(
         gate: GateClient, cluster: ClusterNode? = nil, obstacle: @escaping @Sendable (_ query: Substring) -> String?,
-        onShortage: @escaping @Sendable () -> Void
+        announcement: @escaping @Sendable () -> String?, onShortage: @escaping @Sendable () -> Void
     ) async {
         let startup: TelemetryServer.Page = { query in
             obstacle(query).map { (503, "\(ControllerProtocol.notReady)\($0)\n") } ?? (200, "ok\n")
@@ -44,7 +44,8 @@ final class MetricsEndpoint: Sendable {
                 pages: [ControllerProtocol.startupPath: startup, PullQuery.path: pull]
             ) {
                 if gate.isUnavailable { return .notReady(reason: "no connection to chunkgate") }
-                return cluster?.missingIdentity.map { .notReady(reason: "no usable certificate: \($0)") } ?? .ready
+                if let cause = cluster?.missingIdentity { return .notReady(reason: "no usable certificate: \(cause)") }
+                return announcement().map { .notReady(reason: $0) } ?? .ready
             }
             telemetry.withLock { $0 = server }
             return server.channel

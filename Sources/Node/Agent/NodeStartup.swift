@@ -28,6 +28,9 @@ struct JoinWait {
 /// Follows the first moments of an agent, and answers `/startupz`: whether a pull would now be served by peers, as far
 /// as they have the image. Thread-safe.
 final class NodeStartup: Sendable {
+    /// Limit of the time for announcing stored content. A rollout waits that long for each node.
+    private static let announcementTimeout: Duration = .seconds(15)
+
     private let gate: GateClient
     private let cluster: ClusterNode?
     private let services: ClusterServices
@@ -35,12 +38,17 @@ final class NodeStartup: Sendable {
     private let logger: Logger
     /// Nil once the node has joined.
     private let step: Mutex<String?>
+    private let isAnnounced: Atomic<Bool>
     private let start = ContinuousClock.now
 
     init(gate: GateClient, cluster: ClusterNode?, services: ClusterServices, pod: PodEnvironment, logger: Logger) {
         (self.gate, self.cluster, self.services, self.pod, self.logger) = (gate, cluster, services, pod, logger)
         step = Mutex(cluster == nil ? nil : "waiting for a certificate")
+        isAnnounced = Atomic(cluster == nil)
     }
+
+    /// Nil once peers can find what an earlier process has stored.
+    var announcementObstacle: String? { isAnnounced.load(ordering: .relaxed) ? nil : "announcing stored content" }
 
     /// What the node waits for; nil if it has started. It looks only at files in memory, so an event loop may call it.
     func obstacle(query: Substring, runDirectory: String) -> String? {
@@ -49,15 +57,16 @@ final class NodeStartup: Sendable {
 
     private var ownObstacle: String? {
         if gate.isUnavailable { return "no connection to chunkgate" }
-        guard let step = step.withLock({ $0 }) else { return nil }
+        guard let step = step.withLock({ $0 }) else { return announcementObstacle }
         let cause: String? = cluster?.issuerProblem.withLock { $0 } ?? cluster?.missingIdentity
         return step + (cause.map { ": " + $0 } ?? "")
     }
 
-    /// Returns when the node has joined and knows its zone, or the task is cancelled.
+    /// Returns when the node has joined, is ready and knows its zone, or the task is cancelled.
     func run() async {
-        guard let cluster else { return }
+        guard let cluster else { return logger.info("ready") }
         async let zone: Void = learnZone(cluster)
+        async let announcement: Void = announce(in: cluster)
         guard await poll(until: { cluster.store.current.map { $0.timeError == nil } ?? false }) else { return }
         step.withLock { $0 = "joining the cluster" }
         // This also opens the connection that the first pull will use.
@@ -70,7 +79,26 @@ final class NodeStartup: Sendable {
         step.withLock { $0 = nil }
         logger.info(
             "startup complete", metadata: ["members": "\(cluster.memberCount)", "indexer": "\(problem ?? "ok")"])
-        await zone
+        _ = await (zone, announcement)
+    }
+
+    /// Makes the node ready when its trackers know its stored content. A node without any waits for no peer.
+    private func announce(in cluster: ClusterNode) async {
+        guard await poll(until: { !gate.isUnavailable }) else { return }
+        let began = ContinuousClock.now
+        var isLate: Bool { .now - began >= Self.announcementTimeout }
+        guard await poll(until: { !cluster.isRestoring || isLate }) else { return }
+        let version: UInt32 = cluster.publishRecords()
+        var wait = JoinWait()
+        let isOver: Bool = await poll {
+            if version == 0 || isLate { return true }
+            return wait.isOver(members: cluster.memberCount, now: .now - began)
+                && (cluster.isAlone || cluster.hasAnnounced(upTo: version))
+        }
+        guard isOver else { return }
+        isAnnounced.store(true, ordering: .relaxed)
+        let isComplete: Bool = !cluster.isRestoring && cluster.hasAnnounced(upTo: version)
+        logger.info("ready", metadata: ["announced": "\(isComplete)"])
     }
 
     private func learnZone(_ cluster: ClusterNode) async {

@@ -402,8 +402,6 @@ package enum ContainerImageResult: String, CaseIterable, CustomStringConvertible
     case pulling
     /// The registry does not let this node see what the image is. containerd goes on as with an OCI one.
     case undecided
-    /// The registry could not answer just now. containerd is told to try again.
-    case postponed
     /// The image is one of chunkd's and could not be mounted.
     case failed
 

@@ -192,13 +192,36 @@ package final class ClusterNode: Sendable {
         isEnrolled || store.current != nil ? nil : store.failure?.message ?? "the files are changing"
     }
 
-    /// Makes peers that ask for this node's content wait, briefly, until `endRestoring`.
-    package func beginRestoring() { trackers.isRestoring.store(true, ordering: .releasing) }
+    /// What an earlier process has left, and this one shares again.
+    package enum StoredContent: Sendable {
+        /// The gate's images.
+        case images
+        /// The compressed blobs of the mirror and of containerd.
+        case blobs
+    }
 
-    /// Call it when the stored images are shared again.
-    package func endRestoring() async {
-        await chunks.waitUntilOpened()
-        trackers.isRestoring.store(false, ordering: .releasing)
+    /// Makes peers that ask for this node's content wait, briefly, until `endRestoring`.
+    package func beginRestoring(_ content: StoredContent = .images) {
+        trackers.restoring.withLock { _ = $0.insert(content) }
+    }
+
+    /// Call it when that content is shared again.
+    package func endRestoring(_ content: StoredContent = .images) async {
+        if content == .images { await chunks.waitUntilOpened() }
+        trackers.restoring.withLock { _ = $0.remove(content) }
+    }
+
+    package var isRestoring: Bool { trackers.isRestoring }
+
+    /// Brings this node's records up to date, and returns the version of the newest.
+    package func publishRecords() -> UInt32 {
+        announce()
+        return view.state.withLock { $0.announcements.version }
+    }
+
+    /// Whether trackers have been told the records up to this version.
+    package func hasAnnounced(upTo version: UInt32) -> Bool {
+        view.state.withLock { $0.announcements.hasTold(upTo: version) }
     }
 
     /// Lets a pull wait for `endRestoring`, before which it finds no base for deltas and sends no direct query. All

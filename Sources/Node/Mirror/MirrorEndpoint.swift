@@ -188,6 +188,9 @@ package final class MirrorEndpoint: Sendable {
             ])
     }
 
+    /// Returns when the images of an earlier process are shared again. Call it after `run`.
+    package func waitUntilRestored() async { await service.restoring.withLock { $0 }?.value }
+
     private func listen(socket: String?, onShortage: @escaping @Sendable () -> Void) async throws -> HTTPServer {
         guard let socket else {
             return try await HTTPServer.start(
@@ -208,7 +211,7 @@ package final class MirrorEndpoint: Sendable {
     var port: Int { server.withLock { $0?.port } ?? 0 }
 
     package func stop() async {
-        await service.restoring.withLock { $0 }?.value
+        await waitUntilRestored()
         for task in [service.reviewing.withLock { $0.take() }, following.withLock { $0.take() }] {
             task?.cancel()
             await task?.value

@@ -34,6 +34,17 @@ import Testing
         calls.filter { $0.items.contains { $0.blob == blob } }.map(\.tracker).sorted()
     }
 
+    @Test func storedRecordsCountAsToldOnlyOnceThereIsATracker() {
+        var announcements = Announcements(own: own, seed: 1)
+        _ = announcements.set(Names.blob(1), complete, now: .zero)
+        let stored: UInt32 = announcements.version
+        _ = run(&announcements, cluster(1), 0..<2)
+        #expect(!announcements.hasTold(upTo: stored))
+        _ = run(&announcements, cluster(3), 2..<5)
+        _ = announcements.set(Names.blob(2), complete, now: .seconds(5))
+        #expect(announcements.hasTold(upTo: stored) && !announcements.hasTold(upTo: announcements.version))
+    }
+
     @Test(
         "a node with many records renews each less often, but only in a large cluster",
         arguments: [(20, true), (1000, false)])

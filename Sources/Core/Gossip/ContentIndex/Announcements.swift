@@ -86,7 +86,8 @@ package struct Announcements: Sendable {
     private let limits: Limits
     private var random: SplitMix64
     private var items: [WireID: Own] = [:]
-    private var version: UInt32 = 0
+    /// The version of the newest record.
+    package private(set) var version: UInt32 = 0
     /// Number of nodes in the cluster when it was last counted.
     private var nodes = 1
     /// The time when the other trackers were last asked, by blob.
@@ -211,6 +212,11 @@ package struct Announcements: Sendable {
             item.due = now + check * Double.random(in: 0.5..<1.5, using: &random)
         }
         items[blob] = item
+    }
+
+    /// Whether each record up to this version has been told to a tracker, or has been replaced by a newer one.
+    package func hasTold(upTo version: UInt32) -> Bool {
+        items.values.allSatisfy { $0.version > version || !$0.told.isEmpty || $0.record.state == .gone }
     }
 
     /// Notes the end of a call. Records that did not arrive are told again.

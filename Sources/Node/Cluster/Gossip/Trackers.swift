@@ -18,8 +18,9 @@ final class Trackers: MountHandler {
 
     /// Updates this node's records of these blobs.
     let refresh: Mutex<@Sendable ([WireID]) -> Void> = Mutex({ _ in })
-    /// Whether stored images are still being taken over, so that this node's records are incomplete.
-    let isRestoring: Atomic<Bool> = Atomic(false)
+    /// What is still being taken over, so that this node's records are incomplete.
+    let restoring: Mutex<Set<ClusterNode.StoredContent>> = Mutex([])
+    var isRestoring: Bool { restoring.withLock { !$0.isEmpty } }
     /// Number of direct queries that wait for that.
     let waitingQueries: Atomic<Int> = Atomic(0)
     private let view: ClusterView
@@ -79,7 +80,7 @@ final class Trackers: MountHandler {
     /// completed a blob, or has just restarted with it.
     func confirm(_ ids: [WireID], within time: Duration, onlyNewcomers: Bool = false) async {
         // Nodes that restart together would wait for each other.
-        guard time > .zero, !isRestoring.load(ordering: .acquiring) else { return }
+        guard time > .zero, !isRestoring else { return }
         let state: ClusterState = view.snapshot
         let (open, nodes) = state.unconfirmed(ids, now: view.now)
         let newcomers: [ClusterState.Newcomer] = state.recentNewcomers(now: view.now)
@@ -224,7 +225,7 @@ final class Trackers: MountHandler {
 
     /// Returns when this node has taken over its stored images, or at `end`.
     func waitUntilRestored(end: Duration) async {
-        while isRestoring.load(ordering: .acquiring), view.now < end, !Task.isCancelled {
+        while isRestoring, view.now < end, !Task.isCancelled {
             // If it is cancelled, the loop ends.
             try? await Task.sleep(for: .milliseconds(20))
         }

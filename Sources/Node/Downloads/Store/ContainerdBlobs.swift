@@ -50,17 +50,20 @@ package final class ContainerdBlobs: StoredParts.Store {
     }
 
     /// Now and then, reads the list if it has changed, and withdraws the layers that containerd has removed.
-    package func maintain() {
+    package func maintain() { work.post { [self] in scanIfDue() } }
+
+    /// The first scan, unless `maintain` has begun it.
+    package func restore() async { await work.run { [self] in scanIfDue() } }
+
+    private func scanIfDue() {
         let isDue: Bool = state.withLock { state in
             guard .now >= state.nextScan else { return false }
             state.nextScan = .now + .seconds(3600)
             return true
         }
         guard isDue else { return }
-        work.post { [self] in
-            scan()
-            state.withLock { $0.nextScan = .now + Self.scanInterval }
-        }
+        scan()
+        state.withLock { $0.nextScan = .now + Self.scanInterval }
     }
 
     /// It blocks.

@@ -46,7 +46,7 @@ package final class GateSync {
             opener, evictor, opener.dependencies, opener.table, opener.locks
         )
         (recorder, resolver, hydrator, replayer) = (opener.recorder, opener.resolver, opener.hydrator, opener.replayer)
-        opener.dependencies.cluster?.beginRestoring()
+        if !opener.dependencies.gate.isAbsent { opener.dependencies.cluster?.beginRestoring() }
     }
 
     /// Takes over the gate's images. Durable data is not fetched again. One bad image does not stop the others: an
