@@ -246,8 +246,8 @@ let package = Package(
             "ImageState",
             [
                 "AgentTelemetry", "Catalogue", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "Downloads",
-                "FetchScheduling", "Fetching", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem", "OCISpec",
-                "RegistryClient", "Telemetry", logging,
+                "FetchScheduling", "Fetching", "HTTPTransfer", "ImageFormat", "Integrity", "LazyIndex", "LinuxSystem",
+                "OCISpec", "RegistryClient", "Telemetry", logging,
             ]),
         ours(
             "LayerPulls",

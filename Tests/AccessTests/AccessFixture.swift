@@ -97,7 +97,7 @@ import TestSupport
 
     /// Returns whether the image needed a proof.
     func authorize(_ image: ResolvedManifest, parts: [BlobParts] = []) async throws -> Bool {
-        let admission: ImageAccess.Admission = try await access.admit(image, caller: nil)
+        let admission: ImageAccess.Admission = try await access.admit(image)
         do {
             _ = try await access.authorize(image, admission, isForUse: true)
             return false

@@ -1,11 +1,12 @@
 import Access
 import ChunkCore
-import ImageState
 import Integrity
 import OCISpec
 import RegistryClient
 import TestSupport
 import Testing
+
+@testable import ImageState
 
 /// Digests are no secrets: docs/internals/access.md.
 @Suite(.timeLimit(.minutes(2))) @ImageActor struct ImageAccessTests {
@@ -36,7 +37,7 @@ import Testing
 
     @Test func theAdmissionOfOneImageDoesNotOpenAnother() async throws {
         try await AccessFixture.run { node in
-            let admission = try await node.access.admit(node.image(of: [1], in: "first"), caller: nil)
+            let admission = try await node.access.admit(node.image(of: [1], in: "first"))
             let second = try node.image(of: [2], in: "second")
             let error = await failure { _ = try await node.access.authorize(second, admission, isForUse: true) }
             #expect(error.contains("was not checked"))
@@ -77,13 +78,21 @@ import Testing
         }
     }
 
-    @Test func anUnconfirmedPullMustBeGrantedALayer() async throws {
+    @Test func aPullMustGetEveryLayerItself() async throws {
         try await AccessFixture.run { node in
-            let (image, _) = try node.nativeImage(of: raw, in: "app")
-            let caller: RegistryClient = node.dependencies.registry
-            await #expect(throws: RegistryError.self) { try await node.access.admit(image, caller: caller) }
+            @ImageActor func admit() async throws {
+                var (image, _) = try node.nativeImage(of: raw, in: "app")
+                image.sampling = Sampling(
+                    ImageKeys.sampled(in: image.document), known: [:], at: image.request.reference,
+                    by: Sampling.Reader(node.dependencies.registry, .pull(isKept: true)), node.dependencies)
+                _ = try await node.access.admit(image)
+            }
+            await #expect(throws: RegistryError.self) { try await admit() }
+            // The largest layer is not enough.
             try await node.push(raw, to: "app")
-            _ = try await node.access.admit(image, caller: caller)
+            await #expect(throws: RegistryError.self) { try await admit() }
+            try await node.push([UInt8](repeating: 7, count: 4096), to: "app")
+            try await admit()
         }
     }
 

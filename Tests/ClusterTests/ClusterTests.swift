@@ -18,7 +18,7 @@ import Testing
         #expect(policy.policy(of: "r.example/open/a") == .publicImage)
         #expect(policy.policy(of: "r.example/one") == .publicImage)
         #expect(policy.policy(of: "r.example/one/more") == .byCredentials)
-        #expect(policy.policy(of: "r.example/open/half/a") == .manifest)
+        #expect(policy.policy(of: "r.example/open/half/a") == .keyed)
         #expect(policy.policy(of: "r.example/open/half/own") == .none)
         #expect(policy.policy(of: "other.example/open/a") == .byCredentials)
     }

@@ -23,7 +23,7 @@ import Testing
 
 @Suite("What peers may request", .serialized, .timeLimit(.minutes(3))) struct PartProviderTests {
     enum Kind: CaseIterable {
-        case wholeBlobs, imagePieces, cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile
+        case cachedLayer, layerSpool, keptLayer, keptInIndex, fileDownload, storedFile
         case nativeParts, documents
     }
 
@@ -167,20 +167,14 @@ import Testing
         let pieces: [[UInt8]] = [Array(bytes[..<(4 << 20)]), Array(bytes[(4 << 20)...])]
         let file = SharedFile(FileContent(digest: SHA256.hash(bytes), size: UInt64(bytes.count)), key: key)
         switch kind {
-        case .wholeBlobs, .imagePieces, .cachedLayer:
+        case .cachedLayer:
             try await mirror.pull(image, authorization: MirrorRig.good)
-            let (imageKey, layerKey) = (ManifestKey(manifest: image.document), image.key(of: image.digests[1]))
-            let id: WireID =
-                switch kind {
-                case .wholeBlobs: .partSet(image.manifest, key: imageKey)
-                case .imagePieces: .layers(image.manifest, key: imageKey)
-                default: .layers(layerKey.name, key: layerKey.key)
-                }
+            let id: WireID = PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id
             let table: PartTable = node.cluster.partTable
             for other in table.providers where other.parts.id != id || other.owner !== mirror.cache {
                 table.remove(other.parts.id, of: other.owner)
             }
-            return Fixture(expected: kind == .wholeBlobs ? image.blobs : pieces) {
+            return Fixture(expected: pieces) {
                 _ = await mirror.endpoint.shrinkCache(by: .max, unusedFor: .zero)
             }
         case .layerSpool:
@@ -239,7 +233,9 @@ import Testing
         case .documents:
             let metadata: MetadataSharing = node.cluster.metadata
             let documents: [[UInt8]] = [[1], [2, 3]]
-            metadata.shareMetadata(of: image.manifest, bytes: image.document, repository: image.repository.name) {
+            metadata.shareMetadata(
+                of: image.manifest, key: ManifestKey(manifest: image.document), repository: image.repository.name
+            ) {
                 documents.indices.contains($0) ? try? File.sealed(name: "document", documents[$0]) : nil
             }
             for document in [MetadataDocument.config, .index] {

@@ -117,7 +117,7 @@ import Testing
         try await with(2) { nodes in
             let found = try await nodes[0].registry.imageManifest(image, platform: .current)
             nodes[0].cluster.metadata.shareMetadata(
-                of: found.descriptor.digest, bytes: found.bytes, repository: image.name
+                of: found.descriptor.digest, key: ManifestKey(manifest: found.bytes), repository: image.name
             ) {
                 _ in
                 try? File.sealed(name: "lie", Array("{}".utf8))
@@ -136,7 +136,7 @@ import Testing
             let metadata: MetadataSharing = nodes[0].cluster.metadata
             let digests: [Digest] = [[1], [2]].map { SHA256.hash($0 as [UInt8]) }
             for digest in digests {
-                metadata.shareMetadata(of: digest, bytes: [1], repository: image.name) { _ in nil }
+                metadata.shareMetadata(of: digest, key: ManifestKey(manifest: [1]), repository: image.name) { _ in nil }
                 metadata.settle(.config, of: digest, isHere: true)
                 metadata.settle(.trace, of: digest, isHere: true, validFor: .seconds(100))
             }

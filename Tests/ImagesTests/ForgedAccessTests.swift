@@ -140,13 +140,13 @@ import Testing
         let policy = SharingPolicy(
             keyedImages: ["r.example/keyed"].compactMap { RepositoryPattern($0) },
             unshared: ["r.example/unshared"].compactMap { RepositoryPattern($0) })
-        func sharing(_ name: String) async -> SharingPolicy.SharingKey? {
+        func sharing(_ name: String) async -> SharingPolicy.Sharing? {
             await policy.sharing(of: "r.example/" + name, manifest: manifest) { isPublic }
         }
         let key = ManifestKey(manifest: manifest)
         #expect(await sharing("unshared") == nil)
-        #expect(await sharing("keyed")?.key == key)
-        #expect(await sharing("unlisted")?.key == (isPublic ? nil : key))
+        #expect(await sharing("keyed")?.reportKey == key)
+        #expect(await sharing("unlisted")?.reportKey == (isPublic ? nil : key))
     }
 
     @Test func theResidencyOfAPrivateBlobNeedsAProof() async throws {

@@ -57,7 +57,9 @@ import Testing
         let parts: [String] = [try json(Descriptor(MediaTypes.ociConfig, of: config)), try json(layers)]
         let bytes: [UInt8] = Array(#"{"schemaVersion":2,"config":\#(parts[0]),"layers":\#(parts[1])}"#.utf8)
         let origin = ImageOrigin(reference: try Reference("registry.test/\(repository):1"), provenAt: 0)
-        return try ResolvedManifest(digest: SHA256.hash(bytes), bytes: bytes, origins: [origin], config: config)
+        var image = try ResolvedManifest(digest: SHA256.hash(bytes), bytes: bytes, origins: [origin], config: config)
+        image.key = .publicImage
+        return image
     }
 
     private func beginDownload(of layer: OCIImage.Layer, from origin: Reference) -> LayerSpool {
@@ -102,7 +104,7 @@ import Testing
         let small: ResolvedManifest = try image(in: "small", layers: [1])
         offers.begin(small)
         try #require(offers.isOffering(small.digest))
-        let id: Digest = IndexProtocol.imageID(manifest: small.bytes)
+        let id: Digest = IndexProtocol.imageID(manifest: ImageKey.publicImage.indexerName(manifest: small.bytes))
         #expect(await Wait.eventually(.seconds(30)) { indexer.offers.withLock { $0.contains { $0.image == id } } })
     }
 }

@@ -3,6 +3,7 @@ import ControlAPI
 import Glibc
 import Gossip
 import HTTPTransfer
+import Integrity
 import LinuxSystem
 import OCISpec
 import PeerNetwork
@@ -114,14 +115,10 @@ import Testing
         try #require(isKnown, "no peer hears that \(name) has the image")
     }
 
-    /// Stops the registry: the image's layer comes all the same.
-    private func expectOnlyAPeerGives(
-        _ image: PushedImage, to node: MirrorRig, _ registry: RegistryFixture
-    ) async throws {
-        registry.stop()
+    private func expectAPeerGives(_ image: PushedImage, to node: MirrorRig) async throws {
         let found = try await node.blob(1, of: image, authorization: MirrorRig.good)
         #expect(found.body == image.blobs[1])
-        #expect(node.bytes(from: "peer") == UInt64(image.blobs[1].count))
+        #expect(node.bytes(from: "peer") == UInt64(image.blobs[1].count) && node.bytes(from: "registry") == 0)
     }
 
     @Test("nodes that pull an image at the same instant cost the registry one copy")
@@ -142,8 +139,8 @@ import Testing
         }
     }
 
-    @Test("a blob that the registry has lost comes from a peer; a private one only with the right to its manifest")
-    func registryDown() async throws {
+    @Test("a private blob comes from a peer, and only with a sample of it")
+    func privateBlob() async throws {
         let registry = try RegistryFixture.start(auth: .password)
         let image = try await PushedImage.push(
             to: registry, "app", layers: [1_000_000], credential: .password(username: "u", password: "p"))
@@ -152,7 +149,7 @@ import Testing
             #expect(try await nodes[1].manifest(image).head.status == 401)
             #expect(try await nodes[1].manifest(image, authorization: MirrorRig.good).head.status == 200)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
-            try await expectOnlyAPeerGives(image, to: nodes[1], registry)
+            try await expectAPeerGives(image, to: nodes[1])
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000 })
             // A layer counts as image bytes, but not as chunks.
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].clusterMetrics.servedBytes.value == 1_000_000 })
@@ -161,16 +158,17 @@ import Testing
             #expect(peers.peers.contains { $0.receivedBytes == 1_000_000 && $0.receivedChunkBytes == 0 })
             #expect(ClusterDoctor.checks(peers, denied: nil).map(\.name) == ["certificate", "peers"])
             // A node does not get a blob by its digest alone, nor by the name that two other nodes use for it.
-            let whole = try #require(nodes[0].images.first?.parts)
+            let whole = PartSet(image.descriptor(1), key: image.sampledKey(of: 1))
+            #expect(nodes[0].sharedIDs == [whole.id], "nothing is shared under a key that takes only the manifest")
             let (supplier, asker) = (try TestAuthority.name("node-0"), try TestAuthority.name("node-1"))
-            let right = whole.part(1).request(asker: asker, supplier: supplier)
+            let right = whole.part(0).request(asker: asker, supplier: supplier)
             func number(_ request: PartRequest, for asker: NodeName) -> Int? {
                 whole.number(in: request, asker: asker, supplier: supplier)
             }
-            #expect(number(right, for: asker) == 1)
+            #expect(number(right, for: asker) == 0)
             #expect(number(right, for: try TestAuthority.name("node-2")) == nil)
             var bare = right
-            bare.part = WireID(image.digests[1])
+            bare.part = WireID(whole.part(0).digest)
             #expect(number(bare, for: asker) == nil)
         }
     }
@@ -208,14 +206,14 @@ import Testing
             // The node has lost all of the other image, so it must not announce it.
             for digest in other.digests { try Command.run("rm", nodes[0].path(digest)) }
             try await nodes.restart(0)
-            #expect(nodes[0].images.count == 1)
+            #expect(nodes[0].sharedIDs == [PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id])
             let records = try Directory.names(nodes[0].directory + "/images")
             #expect(records == [image.manifest.hex])
 
             try #require(await nodes.areTogether(), "the nodes do not find each other again")
             #expect(try await nodes[1].manifest(image, authorization: MirrorRig.good).head.status == 200)
             try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
-            try await expectOnlyAPeerGives(image, to: nodes[1], registry)
+            try await expectAPeerGives(image, to: nodes[1])
         }
     }
 
@@ -235,16 +233,8 @@ import Testing
             #expect(try await nodes[0].manifest(thief, authorization: MirrorRig.good).head.status == 200)
             #expect(try await nodes[0].blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
             try await nodes.restart(0)
-            let shared = nodes[0].images
-            #expect(shared.count == 2)
-            let stolen = thief.key(of: thief.digests[1]).key
-            #expect(nodes[0].cluster?.partTable.providers.contains { $0.parts.key == stolen } == false)
-            for image in shared {
-                // As for a peer that can name the image.
-                let answer = await image.read(1, mayFetch: false, wait: .zero)
-                let isGiven = if case .here = answer { true } else { false }
-                #expect(isGiven == (image.parts.part(0).digest == secret.digests[0]))
-            }
+            #expect(nodes[0].endpoint.identities.count == 2)
+            #expect(nodes[0].sharedIDs == [PartSet(secret.descriptor(1), key: secret.sampledKey(of: 1)).id])
         }
     }
 
@@ -252,25 +242,18 @@ import Testing
     func tightened() async throws {
         let registry = try RegistryFixture.start(auth: .password)
         let image = try await PushedImage.push(
-            to: registry, "app", layers: [10_000], credential: .password(username: "u", password: "p"))
+            to: registry, "app", layers: [100_000], credential: .password(username: "u", password: "p"))
         let all = try #require(RepositoryPattern("*"))
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in
-            // Of each image that peers may know, whether its names are keyed.
-            func areKeyed() -> [Bool] {
-                nodes[0].images.map { $0.parts.key != nil }
-            }
             try await nodes[0].pull(image, authorization: MirrorRig.good)
-            #expect(areKeyed() == [false])
+            #expect(nodes[0].sharedIDs.contains(.partSet(image.manifest, key: nil)))
             nodes.sharing = SharingPolicy()
             try await nodes.restart(0)
-            #expect(areKeyed() == [true])
+            #expect(nodes[0].sharedIDs == [PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id])
         }
     }
 }
 
 extension MirrorRig {
-    /// What it announces under the IDs of whole images.
-    fileprivate var images: [any PartProvider] {
-        cluster?.partTable.providers.filter { $0.parts.kind == .imageBlobs } ?? []
-    }
+    fileprivate var sharedIDs: Set<WireID> { Set(cluster?.partTable.providers.map(\.parts.id) ?? []) }
 }

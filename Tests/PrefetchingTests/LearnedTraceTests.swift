@@ -98,7 +98,9 @@ import Testing
     private func offer(on node: Node, _ document: @escaping @Sendable () -> [UInt8]) async throws {
         let reference = try Reference(image.reference)
         let manifest = try await node.agent.registry.imageManifest(reference, platform: .current)
-        node.cluster.metadata.shareMetadata(of: image.manifest, bytes: manifest.bytes, repository: reference.name) {
+        node.cluster.metadata.shareMetadata(
+            of: image.manifest, key: ManifestKey(manifest: manifest.bytes), repository: reference.name
+        ) {
             $0 == MetadataDocument.learnedTrace.rawValue ? try? File.sealed(name: "trace", document()) : nil
         }
         node.cluster.metadata.settle(.learnedTrace, of: image.manifest, isHere: true)
@@ -242,7 +244,7 @@ import Testing
             let reference = try Reference(image.reference)
             let manifest = try await hostile.agent.registry.imageManifest(reference, platform: .current)
             hostile.cluster.metadata.shareMetadata(
-                of: image.manifest, bytes: manifest.bytes, repository: reference.name
+                of: image.manifest, key: ManifestKey(manifest: manifest.bytes), repository: reference.name
             ) { number in
                 if number == MetadataDocument.learnedTrace.rawValue { await silence.value }
                 return nil

@@ -78,21 +78,20 @@ package struct ImageAccess {
     }
 
     /// For an image that has yet to be pulled.
-    /// - Parameter caller: has the credentials of a pull for containers that the registry has not confirmed.
-    package func admit(_ manifest: ResolvedManifest, caller: RegistryClient?) async throws -> Admission {
-        if case .chunkd = manifest.content { try await grant.checkCaller(caller, of: manifest) }
+    package func admit(_ manifest: ResolvedManifest) async throws -> Admission {
+        try await grant.requireLayers(of: manifest)
         return Admission(image: manifest.digest)
     }
 
     /// For an OCI image whose layers or indexes are about to be downloaded for containers.
-    package func admitDownload(of manifest: ResolvedManifest, caller: RegistryClient?) async throws {
-        try await grant.checkCaller(caller, of: manifest)
+    package func admitDownload(of manifest: ResolvedManifest) async throws {
+        try await grant.requireLayers(of: manifest)
     }
 
     /// For an OCI image that was pulled for containers.
-    package func admit(pulled manifest: ResolvedManifest, caller: RegistryClient?) async throws -> Admission {
-        try await grant.checkCaller(caller, of: manifest)
-        try await grant.checkAgent(manifest)
+    package func admit(pulled manifest: ResolvedManifest) async throws -> Admission {
+        try await grant.requireLayers(of: manifest)
+        try await grant.requireReadable(manifest)
         return Admission(image: manifest.digest)
     }
 

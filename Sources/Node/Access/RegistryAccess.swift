@@ -1,36 +1,47 @@
 import Catalogue
 import ChunkCore
+import Concurrency
 import Fetching
 import ImageState
+import LinuxSystem
 import OCISpec
 import RegistryClient
 
-/// Checks that some host of the registry grants a layer, before chunkd provides an image for containers.
-///
-/// The manifest may have come from containerd's request or from another mirror, and all else from peers. So nothing else
-/// shows that the pull would succeed without chunkd, or that the agent can read the rest of the image.
+/// Checks that a pod's pull of a private image would succeed without chunkd, and that the agent can read the rest of it.
 @ImageActor
 struct RegistryAccess {
+    private nonisolated static let grantsAtOnce: Int = 8
+
     let dependencies: ImageDependencies
     let table: ImageTable
     let prover: Prover
 
-    /// Throws unless the pull's own credentials get a layer. Otherwise a manifest from a mirror that serves anyone would
-    /// open a private image, through peers or with another tenant's credentials.
-    func checkCaller(_ client: RegistryClient?, of manifest: ResolvedManifest) async throws {
-        guard let client,
-            let layer = manifest.document.layers.dropFirst(manifest.request.inheritedLayers ?? 0).max(by: {
-                $0.size < $1.size
-            })
-        else { return }
-        try await prover.prove(.grant(layer, to: client), at: manifest.request.reference)
+    /// Throws unless the pull's own credentials get every layer that containerd would download. Otherwise the agent would
+    /// get it with the stored credentials of another tenant, or has it as a holder. The samples show that as a rule.
+    func requireLayers(of manifest: ResolvedManifest) async throws {
+        guard let sampling: Sampling = manifest.sampling, case .pull = sampling.reader.role else { return }
+        let shown: Set<Digest> = await Set(sampling.samples.keys).union(sampling.granted.withLock { $0 })
+        var blobs: [Descriptor] = ImageKeys.sampled(in: manifest.document)
+        if case .oci = manifest.content {
+            let usable: Set<Digest> = dependencies.keys.usableLayers()
+            blobs = LayerAccess.claims(of: manifest).map(\.layer).filter { !usable.contains($0.diffID) }.map(
+                \.descriptor)
+        }
+        _ = try await blobs.filter { !shown.contains($0.digest) }.concurrentMap(width: Self.grantsAtOnce) {
+            [prover] blob in
+            try await prover.prove(.grant(blob, to: sampling.reader.client), at: manifest.request.reference)
+            sampling.granted.withLock { _ = $0.insert(blob.digest) }
+        }
     }
 
     /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
-    func checkAgent(_ manifest: ResolvedManifest) async throws {
+    func requireReadable(_ manifest: ResolvedManifest) async throws {
         let image: Reference = manifest.request.reference
         let registry: RegistryClient = dependencies.registry
-        guard let layer = await largestIncompleteLayer(of: manifest), await !registry.isAnonymous(image) else { return }
+        guard let sampling: Sampling = manifest.sampling, let layer = await largestIncompleteLayer(of: manifest) else {
+            return
+        }
+        if case .pull(isKept: true) = sampling.reader.role, await sampling.samples[layer.digest] != nil { return }
         do { try await prover.prove(.grant(layer, to: registry), at: image) } catch let error as RegistryError
             where error.isOutage && !registry.hasMirrors(image.registry)
         {

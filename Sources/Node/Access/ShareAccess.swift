@@ -9,7 +9,7 @@ import Zstandard
 
 /// Decides which stored tar layers a holder may keep for an offered image: docs/internals/access.md, "Shares".
 ///
-/// The holder serves them to whoever has that image's manifest, and any manifest can list their digests.
+/// The holder serves them to whoever has that image's key, and any manifest can list their digests.
 @ImageActor
 package struct ShareAccess {
     package enum Evidence: Sendable {

@@ -180,7 +180,8 @@ package final class AgentRuntime: Sendable {
             shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
         mirror?.onPull { [registry, pulls = images.pulls] pull in
             if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
-            await pulls.noteMirrored(pull.image, document: pull.document, unconfirmed: pull.unconfirmed)
+            await pulls.noteMirrored(
+                pull.image, document: pull.document, by: pull.client, hasCredential: pull.credential != nil)
         }
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }

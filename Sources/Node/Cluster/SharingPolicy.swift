@@ -6,12 +6,11 @@ package struct SharingPolicy: Sendable, Equatable {
     package enum Policy: Sendable, Equatable {
         /// Shared with any node of the cluster. Ids on the wire are digests.
         case publicImage
-        /// Shared with nodes that have the manifest, which the registry gives only to those that may pull. Ids are
-        /// keyed by its bytes.
-        case manifest
+        /// Shared only with nodes that have derived the image's key.
+        case keyed
         /// Shared with no node.
         case none
-        /// The repository is in no list. `manifest` when its registry is given credentials, otherwise `publicImage`.
+        /// The repository is in no list. Private when its registry is given credentials, otherwise `publicImage`.
         case byCredentials
     }
 
@@ -30,29 +29,31 @@ package struct SharingPolicy: Sendable, Equatable {
     /// The policy for a repository, `host/name`. If it is in several lists, the strictest wins.
     package func policy(of repository: String) -> Policy {
         if closed.contains(where: { $0.matches(repository) }) { return .none }
-        if keyed.contains(where: { $0.matches(repository) }) { return .manifest }
+        if keyed.contains(where: { $0.matches(repository) }) { return .keyed }
         return open.contains { $0.matches(repository) } ? .publicImage : .byCredentials
     }
 
-    /// Whether anything of a repository may go to nodes that lack the image's manifest.
+    /// Whether anything of a repository may go to nodes that lack the image's key.
     package func sharesLayers(of repository: String) -> Bool {
         [.publicImage, .byCredentials].contains(policy(of: repository))
     }
 
-    package struct SharingKey: Sendable, Equatable {
-        /// The key for the image's names among peers; nil for a public image.
-        package let key: ManifestKey?
+    package struct Sharing: Sendable, Equatable {
+        /// Hides a private image's digest in the cluster view, and opens nothing. Nil for a public image.
+        package let reportKey: ManifestKey?
+
+        package var isPublic: Bool { reportKey == nil }
     }
 
     /// Nil when the image is not shared with peers. `isPublic` is only asked for a repository that is in no list.
     package func sharing(
         of repository: String, manifest: [UInt8], isPublic: @Sendable () async -> Bool
-    ) async -> SharingKey? {
+    ) async -> Sharing? {
         switch policy(of: repository) {
         case .none: nil
-        case .publicImage: SharingKey(key: nil)
-        case .manifest: SharingKey(key: ManifestKey(manifest: manifest))
-        case .byCredentials: SharingKey(key: await isPublic() ? nil : ManifestKey(manifest: manifest))
+        case .publicImage: Sharing(reportKey: nil)
+        case .keyed: Sharing(reportKey: ManifestKey(manifest: manifest))
+        case .byCredentials: Sharing(reportKey: await isPublic() ? nil : ManifestKey(manifest: manifest))
         }
     }
 }

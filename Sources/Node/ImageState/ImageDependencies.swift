@@ -30,6 +30,9 @@ package final class ImageDependencies: Sendable {
     /// Nil without peers.
     package let publicManifests: PublicManifests?
     package let reports = PullReports()
+    package let keyMemory = Monitor(ImageKeys.Memory())
+
+    package var keys: ImageKeys { ImageKeys(node: self) }
 
     package init(
         registry: RegistryClient, gate: GateClient, fetchQueue: FetchEventQueue, catalogue: Catalogue,

@@ -37,6 +37,7 @@ package final class ImageService: Sendable {
     package let opener: ImageOpener
     package let containers: PullCoordinator
     package let sync: GateSync
+    private let recovery: KeyRecovery
     package let stranded: StrandedImages
     package let auditor: IndexAuditor
     package let stalls: StalledDownloads
@@ -51,6 +52,7 @@ package final class ImageService: Sendable {
         readDeadline: Duration, shrinkMirror: @escaping SpaceManager.Shrink
     ) {
         (self.dependencies, self.spools) = (dependencies, spools)
+        dependencies.keyMemory.withLock { [table] in ($0.policy, $0.table) = (sharing, table) }
         let loader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let copies: LayerCopies? = dependencies.cluster.map {
             LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))
@@ -59,7 +61,7 @@ package final class ImageService: Sendable {
             node: dependencies, sources: sources, loader: loader, layers: layers, copies: copies,
             readDeadline: readDeadline,
             engine: puller.engine)
-        let peers = ImagePeers(dependencies: dependencies, policy: sharing, copies: copies)
+        let peers = ImagePeers(dependencies: dependencies, policy: sharing, copies: copies, exchange: sources.exchange)
         recorder = ImageRecorder(dependencies)
         let access = ImageAccess(dependencies, table, Prover(dependencies.registry, puller)) { layers, manifest in
             guard let keys: LayerKeys = copies?.keys else { return [] }
@@ -110,6 +112,7 @@ package final class ImageService: Sendable {
         deliveries = FileDeliveries(opener, downloads, files, work: puller.work)
         containers = PullCoordinator(images, opener, settings.snapshotter)
         sync = GateSync(opener, evictor)
+        recovery = KeyRecovery(opener)
         stranded = StrandedImages(dependencies, table, space)
         retention = dependencies.cluster.map { [opener] in RetentionService(opener, $0, settings) }
     }
@@ -154,6 +157,7 @@ package final class ImageService: Sendable {
         await evictor.kept.tell()
         await sweeper.sweepIfDue(evictor)
         await pulls.maintain()
+        recovery.maintain(retention?.holder)
         await stranded.report()
         await sync.retryRefused()
     }

@@ -21,8 +21,8 @@ package enum IndexProtocol {
     /// Limit of a compressed layer. The decoder has the same for its archive.
     static let maxLayerSize: UInt64 = 1 << 40
 
-    /// The name of an image in requests. Only the manifest's bytes lead to it, not its digest, so it proves that the
-    /// sender has the manifest.
+    /// The name of an image in requests. It proves that the sender has the image's key.
+    /// - Parameter manifest: `ImageKey.indexerName`, or a layer's secret.
     package static func imageID(manifest: [UInt8]) -> Digest {
         SHA256.hash(Array("chunkd index 1\0".utf8) + manifest)
     }

@@ -113,7 +113,7 @@ package final class MirrorEndpoint: Sendable {
     package var identities: [Digest: ImageIdentity] {
         service.imageTable.withLock { $0.all }.filter { $0.sharing != nil }.reduce(into: [:]) { identities, image in
             identities[image.manifest] = ImageIdentity(
-                image.manifest, from: image.repository.name, key: image.sharing?.key)
+                image.manifest, from: image.repository.name, key: image.sharing?.reportKey)
         }
     }
 

@@ -13,14 +13,15 @@ struct MirrorImageTable {
         let repository: Reference
         /// Config and layers, each digest once.
         let blobs: [Descriptor]
+        /// For a private image, its keys take a sample too.
         let secret: LayerKey.ManifestSecret
         /// Nil when it is not shared.
-        let sharing: SharingPolicy.SharingKey?
+        let sharing: SharingPolicy.Sharing?
         /// As the manifest lists them.
         let layers: [Descriptor]
         fileprivate var lastUsed: Duration = .zero
 
-        init(_ manifest: Manifest, bytes: [UInt8], of repository: Reference, sharing: SharingPolicy.SharingKey?) {
+        init(_ manifest: Manifest, bytes: [UInt8], of repository: Reference, sharing: SharingPolicy.Sharing?) {
             self.manifest = SHA256.hash(bytes)
             self.repository = repository
             self.sharing = sharing
@@ -51,6 +52,8 @@ struct MirrorImageTable {
 
     private var images: [Digest: Image] = [:]
     private var grants: [Grant: Duration] = [:]
+    /// The same for blobs, since some logins may read only manifests.
+    private var blobGrants: [Grant: Duration] = [:]
     private var locations: Set<Location> = []
     /// The repositories that were refused to an anonymous caller, and the time until which that counts.
     private var restricted: [String: Duration] = [:]
@@ -96,6 +99,16 @@ struct MirrorImageTable {
     /// Notes that the registry now refuses the repository to these credentials.
     mutating func revoke(_ access: MirrorAccess, _ repository: Reference) {
         grants[Grant(access: access.id, repository: repository.name)] = nil
+        blobGrants[Grant(access: access.id, repository: repository.name)] = nil
+    }
+
+    mutating func grantBlobs(_ access: MirrorAccess, _ repository: Reference, now: Duration) {
+        if blobGrants.count >= Self.maxGrants { blobGrants = [:] }
+        blobGrants[Grant(access: access.id, repository: repository.name)] = now + Self.trusted
+    }
+
+    func areBlobsGranted(_ access: MirrorAccess, _ repository: Reference, now: Duration) -> Bool {
+        blobGrants[Grant(access: access.id, repository: repository.name)].map { now < $0 } ?? false
     }
 
     /// Notes that the registry has refused the repository to a caller without credentials.

@@ -16,20 +16,22 @@ extension MirrorService: LocalBlobs {
 
     // MARK: - Downloads
 
-    /// The key under which a pull would divide the blob with peers. Nil if it is not shared.
+    /// The key under which a pull would divide the blob with peers. Nil if it is not shared, or is private and
+    /// has no sample.
     func name(of request: BlobRequest) async -> (key: LayerKey, ignoresRanges: Bool)? {
-        guard let image = request.image, image.sharing != nil else { return nil }
+        guard let image = request.image, let sharing = image.sharing else { return nil }
         var sampled: (key: LayerKey?, ignoresRanges: Bool)?
         if dependencies.spools.keepsPieces, image.largeLayers.contains(where: { $0.digest == request.blob.digest }) {
             sampled = try? await withTimeout(Self.timeout) {
                 try await self.sampledKey(of: request.blob, in: image, request.access.client)
             }
         }
-        return (sampled?.key ?? image.secret.key(of: request.blob.digest), sampled?.ignoresRanges == true)
+        let key: LayerKey? = sampled?.key ?? (sharing.isPublic ? image.secret.key(of: request.blob.digest) : nil)
+        return key.map { ($0, sampled?.ignoresRanges == true) }
     }
 
-    /// The key that all images with this layer have, if there is one. Throws if the repository does not serve the layer to
-    /// this client.
+    /// The key that all images with this layer have, or else that of a private image's blob. Throws if the repository does
+    /// not serve the layer to this client.
     private func sampledKey(of blob: Descriptor, in image: MirrorImageTable.Image, _ client: RegistryClient)
         async throws -> (key: LayerKey?, ignoresRanges: Bool)
     {
@@ -39,23 +41,27 @@ extension MirrorService: LocalBlobs {
             config = try await client.blob(image.blobs[0], of: image.repository, limit: OCILimits.maxConfigSize)
         }
         let layer: OCIImage.Layer? = image.tarLayers(config).first { $0.descriptor.digest == blob.digest }
-        if layer == nil, blob.size <= LayerPieces.size { return (nil, false) }
+        let isPublic: Bool = image.sharing?.isPublic == true
+        if layer == nil, isPublic, blob.size <= LayerPieces.size { return (nil, false) }
+        let listed: Descriptor = image.layers.first { $0.digest == blob.digest } ?? blob
         // Without ranges, the sample would cost each node the whole layer.
         let sample = Monitor<[UInt8]>([])
         let ignoresRanges: Bool = try await client.blobRange(
-            blob.digest, of: image.repository, range: LayerKey.sampleRange(ofSize: blob.size), totalSize: blob.size,
+            blob.digest, of: image.repository, range: LayerKey.sampleRange(of: listed), totalSize: blob.size,
             needsRange: true
         ) { bytes in
             sample.withLock { $0.append(contentsOf: bytes) }
             return .continue
         }.isRangeIgnored
-        guard let layer, !ignoresRanges else { return (nil, ignoresRanges) }
-        return (LayerKey(host: image.repository.registry, layer, sample: sample.withLock { $0 }), false)
+        guard !ignoresRanges else { return (nil, true) }
+        let bytes: [UInt8] = sample.withLock { $0 }
+        guard let layer else { return (isPublic ? nil : image.secret.key(of: blob.digest, sample: bytes), false) }
+        return (LayerKey(host: image.repository.registry, layer, sample: bytes), false)
     }
 
     // MARK: - Cached blobs
 
-    /// Announces an image's cached blobs under both of their keys, since a peer may be unable to take a sample.
+    /// Announces an image's cached blobs under their keys. Those of a public image also have one that takes no sample.
     func shareBlobs(of manifest: Digest) async {
         guard let table = dependencies.cluster?.partTable, let image = imageTable.withLock({ $0[manifest] }),
             let sharing = image.sharing
@@ -68,16 +74,26 @@ extension MirrorService: LocalBlobs {
                     cache.stored($0) != nil && cache.isKnown($0.digest, in: image.repository.name)
                 }
                 let forOlderPeers: [StoredParts?] = [
-                    StoredParts(blobs: image.blobs, of: manifest, key: sharing.key, allowed: own, in: cache),
+                    StoredParts(blobs: image.blobs, of: manifest, key: nil, allowed: own, in: cache),
                     own.contains { $0.size > LayerPieces.size }
-                        ? StoredParts(layers: image.layers, of: manifest, key: sharing.key, allowed: own, in: cache)
+                        ? StoredParts(layers: image.layers, of: manifest, key: nil, allowed: own, in: cache)
                         : nil,
                 ]
-                for case let parts? in forOlderPeers { table.add(parts) }
+                for case let parts? in forOlderPeers where sharing.isPublic { table.add(parts) }
                 return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
             }
         }
-        for blob in own { share(blob, key: image.secret.key(of: blob.digest)) }
+        let hasLayerKeys: Bool = dependencies.sharing.sharesLayers(of: image.repository.name)
+        for blob in own {
+            if sharing.isPublic {
+                share(blob, key: image.secret.key(of: blob.digest))
+            } else if image.largeLayers.contains(blob),
+                !hasLayerKeys || !layers.contains(where: { $0.descriptor == blob }),
+                let sample = await cachedSample(LayerKey.sampleRange(of: blob), of: blob)
+            {
+                share(blob, key: image.secret.key(of: blob.digest, sample: sample))
+            }
+        }
         for layer in layers where layer.descriptor.size > BlobCache.smallSize && own.contains(layer.descriptor) {
             guard let sample = await sample(of: layer.descriptor, for: image.repository) else { continue }
             share(layer.descriptor, key: LayerKey(host: image.repository.registry, layer, sample: sample))
@@ -90,12 +106,11 @@ extension MirrorService: LocalBlobs {
         }
     }
 
-    /// Withdraws the names that come from an image's manifest.
+    /// Withdraws the names that come from a public image's manifest.
     func withdraw(_ image: MirrorImageTable.Image) {
-        guard image.sharing != nil else { return }
+        guard image.sharing?.isPublic == true else { return }
         let keys: [LayerKey] = image.blobs.map { image.secret.key(of: $0.digest) }
-        let key: ManifestKey? = image.sharing?.key
-        let ids: [WireID] = [.partSet(image.manifest, key: key), .layers(image.manifest, key: key)]
+        let ids: [WireID] = [.partSet(image.manifest, key: nil), .layers(image.manifest, key: nil)]
         for id in ids + keys.map({ .layers($0.name, key: $0.key) }) {
             dependencies.cluster?.partTable.remove(id, of: dependencies.cache)
         }
@@ -129,12 +144,15 @@ extension MirrorService: LocalBlobs {
     /// The bytes that a repository must serve for the right to a cached layer. Nil if no sample gives it that right,
     /// because of the policy, or because the layer came from another registry.
     private func sample(of blob: Descriptor, for repository: Reference) async -> [UInt8]? {
-        let sample: [UInt8]? = await dependencies.disk.run { [self] in
-            guard let origin = dependencies.cache.origin(of: blob.digest, at: repository.registry),
-                [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers)
-            else { return nil }
-            return cachedBytes(LayerKey.sampleRange(ofSize: blob.size), of: blob)
-        }
+        let cache: BlobCache = dependencies.cache
+        guard let origin = await dependencies.disk.run({ cache.origin(of: blob.digest, at: repository.registry) }),
+            [origin, repository.name].allSatisfy(dependencies.sharing.sharesLayers)
+        else { return nil }
+        return await cachedSample(LayerKey.sampleRange(ofSize: blob.size), of: blob)
+    }
+
+    private func cachedSample(_ range: Range<UInt64>, of blob: Descriptor) async -> [UInt8]? {
+        let sample: [UInt8]? = await dependencies.disk.run { self.cachedBytes(range, of: blob) }
         // Pages that a power cut has lost read as zeros, and anyone could guess such a sample.
         guard let sample, sample.count(where: { $0 == 0 }) >= sample.count / 2 else { return sample }
         return await dependencies.cache.stored(blob)?.verify() == true ? sample : nil

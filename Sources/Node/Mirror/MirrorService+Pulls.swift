@@ -16,8 +16,8 @@ package struct MirrorPull: Sendable {
     package let document: FetchedManifest?
     /// The pull's credentials, if they were accepted.
     package let credential: RegistryCredential?
-    /// A client with only the pull's credentials, if the registry has not consented and a mirror has answered instead.
-    package let unconfirmed: RegistryClient?
+    /// Has only the pull's credentials.
+    package let client: RegistryClient
 }
 
 // docs/internals/formats/mirror.md, "Tags" and "Other mirrors".
@@ -143,9 +143,7 @@ extension MirrorService {
         // A mirror that ignores credentials must not let wrong ones displace those that work.
         if consent == .refused, await !access.client.hasMirrorAskedForCredentials(image.registry) { credential = nil }
         if let credential { await access.client.pullCredentials?.store(credential, for: image) }
-        let pull = MirrorPull(
-            image: image, document: document, credential: credential,
-            unconfirmed: consent == .given ? nil : access.client)
+        let pull = MirrorPull(image: image, document: document, credential: credential, client: access.client)
         await pullObserver.withLock { $0 }?.notify(pull)
     }
 }

@@ -78,7 +78,7 @@ extension MirrorService {
         let name: String = image.repository.name
         // An image that is public only by the settings is not recorded as public, since the settings may be others at
         // the next start.
-        let isPublic = image.sharing?.key == nil && dependencies.sharing.policy(of: name) == .byCredentials
+        let isPublic = image.sharing?.isPublic != false && dependencies.sharing.policy(of: name) == .byCredentials
         let record = ImageRecords.Record(name: name, isPublic: isPublic, manifest: manifest)
         await write { [records = dependencies.records] in try records.write(record) }
     }

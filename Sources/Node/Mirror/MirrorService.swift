@@ -133,11 +133,11 @@ final class MirrorService: HTTPResponder {
     ) async -> ServerResponse {
         if consent == .given { imageTable.withLock { $0.grant(access, reference, now: now) } }
         manifests.note(found)
-        await notePull(of: reference, found, access, consent)
         if case .manifest(let manifest) = found.document {
             await noteVisibility(of: reference, access, consent)
             await note(manifest, found, reference, access, consent)
         }
+        await notePull(of: reference, found, access, consent)
         count(.manifest, .ok)
         return ServerResponse(
             200,
@@ -159,7 +159,7 @@ final class MirrorService: HTTPResponder {
         _ manifest: Manifest, _ found: FetchedManifest, _ reference: Reference, _ access: MirrorAccess,
         _ consent: Consent
     ) async {
-        let sharing: SharingPolicy.SharingKey? = await dependencies.sharing.sharing(
+        let sharing: SharingPolicy.Sharing? = await dependencies.sharing.sharing(
             of: reference.name, manifest: found.bytes
         ) {
             await Self.isPublic(reference, access, consent)
@@ -191,6 +191,7 @@ final class MirrorService: HTTPResponder {
         var image: MirrorImageTable.Image? = imageTable.withLock {
             $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
+        if let known = image, await needsGrant(for: digest, of: known, access) { image = nil }
         var said: UInt64?
         if image == nil {
             // A client that may ask for the blob's size may have the blob.
@@ -205,7 +206,10 @@ final class MirrorService: HTTPResponder {
             }
             await note(digest, in: reference)
             image = imageTable.withLock { imageTable in
-                if isRegistry { imageTable.grant(access, reference, now: now) }
+                if isRegistry {
+                    imageTable.grant(access, reference, now: now)
+                    imageTable.grantBlobs(access, reference, now: now)
+                }
                 return imageTable.image(of: reference, with: digest, now: now)
             }
         }
@@ -245,6 +249,15 @@ final class MirrorService: HTTPResponder {
         }
         count(.blob, .ok)
         return answer
+    }
+
+    /// Whether a login that has shown only a manifest asks for a cached blob. A download uses the caller's own credentials.
+    private func needsGrant(for digest: Digest, of image: MirrorImageTable.Image, _ access: MirrorAccess) async -> Bool
+    {
+        guard access.credential != nil, dependencies.cache.has(digest),
+            !imageTable.withLock({ $0.areBlobsGranted(access, image.repository, now: now) })
+        else { return false }
+        return await access.client.visibility?.verdict(on: image.repository) != .anonymous
     }
 
     /// The bytes of a range, from disk or as they arrive. Throws before the first byte when there will be none.

@@ -23,15 +23,16 @@ package struct TraceFinder: Sendable {
 
     /// The image's trace; nil when it has none. The listing that found the image's index serves for the trace too.
     /// Without one, peers are asked before the registry.
-    package func trace(of manifest: ResolvedManifest) async throws -> AccessTrace? {
-        exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        dependencies.cluster?.metadata.expect([.trace], of: manifest.digest)
+    package func trace(of requested: ResolvedManifest) async throws -> AccessTrace? {
+        let manifest: ResolvedManifest = await dependencies.keys.keyed(requested)
+        exchange?.share(manifest)
+        if let exchange { exchange.cluster.metadata.expect([.trace], of: exchange.name(of: manifest)) }
         do {
             let answer: Answer = try await findTrace(of: manifest)
-            exchange?.note(answer.trace, of: manifest.digest, in: manifest.reference, validFor: answer.validFor)
+            exchange?.note(answer.trace, of: manifest, in: manifest.reference, validFor: answer.validFor)
             return answer.trace
         } catch {
-            exchange?.forgetTrace(of: manifest.digest)
+            exchange?.forgetTrace(of: manifest)
             throw error
         }
     }

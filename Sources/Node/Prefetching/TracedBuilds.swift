@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Fetching
 import ImageState
 import Integrity
 import LayerPulls
@@ -10,7 +11,7 @@ import OCISpec
 import RegistryClient
 
 /// Tells peers which build of a repository has a learned trace, and finds theirs: docs/internals/formats/trace.md,
-/// "Earlier builds". Only a digest travels here. The trace still takes that build's manifest.
+/// "Earlier builds". Only a digest travels here. The trace still takes that build's key.
 @ImageActor
 final class TracedBuilds {
     /// The number of an image's largest layers by which it is found.
@@ -54,14 +55,25 @@ final class TracedBuilds {
     func trace(before manifest: ResolvedManifest) async -> AccessTrace? {
         guard let build: Digest = await findBuild(before: manifest) else { return nil }
         let reference: Reference = manifest.reference.byDigest(build)
+        let key: ImageKey
         do {
-            let bytes: [UInt8] = try await withTimeout(Self.manifestTimeout) {
-                [registry = keys.dependencies.registry(for: manifest)] in
+            let found: (bytes: [UInt8], key: ImageKey?) = try await withTimeout(Self.manifestTimeout) {
+                [node = keys.dependencies] in
                 try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
-                    try await registry.manifest(reference).bytes
+                    let bytes: [UInt8] = try await node.registry(for: manifest).manifest(reference).bytes
+                    if manifest.key == .publicImage { return (bytes, .publicImage) }
+                    let origins = [ImageOrigin(reference: reference, provenAt: 0)]
+                    let loader = ManifestLoader(
+                        dependencies: node, exchange: nil, requester: manifest.request.requester)
+                    let earlier: ResolvedManifest = try await loader.load(
+                        RawManifest(digest: build, bytes: bytes, origins: origins, named: build),
+                        sampling: try await manifest.sampling?.extended(to: bytes, at: reference, node))
+                    return (bytes, await node.keys.keyed(earlier).key)
                 }
             }
-            exchange.share(build, manifest: bytes, of: reference)
+            guard let known: ImageKey = found.key else { return nil }
+            key = known
+            exchange.share(build, manifest: found.bytes, as: key, of: reference)
         } catch {
             // Registries delete old builds.
             keys.dependencies.logger.debug(
@@ -69,7 +81,7 @@ final class TracedBuilds {
                 metadata: ["image": "\(reference)", "error": "\(error)"])
             return nil
         }
-        return await exchange.learnedTrace(of: build) { $0.image == build }
+        return await exchange.learnedTrace(of: key.name(of: build)) { $0.image == build }
     }
 
     private func findBuild(before manifest: ResolvedManifest) async -> Digest? {

@@ -112,7 +112,7 @@ import Testing
     func aWaitingRequestIsAnsweredWhenItsPartArrivesOrIsWithdrawn(arrives: Bool) async throws {
         let isHere = Atomic(false)
         await join(manifest, key: nil)
-        node.metadata.shareMetadata(of: manifest, bytes: [3], repository: "r.test/a") { _ in
+        node.metadata.shareMetadata(of: manifest, key: ManifestKey(manifest: [3]), repository: "r.test/a") { _ in
             isHere.load(ordering: .acquiring) ? try? File.sealed(name: "config", [1]) : nil
         }
         node.metadata.expect([.config], of: manifest)
@@ -132,7 +132,7 @@ import Testing
     }
 
     @Test func onlyARequestThatWaitsLearnsThatADocumentIsComing() async throws {
-        node.metadata.shareMetadata(of: manifest, bytes: [3], repository: "r.test/a") { _ in nil }
+        node.metadata.shareMetadata(of: manifest, key: ManifestKey(manifest: [3]), repository: "r.test/a") { _ in nil }
         #expect(try await response(to: config, wait: .seconds(30)) == .absent)
         node.metadata.expect([.config], of: manifest)
         #expect(try await response(to: config) == .absent)
@@ -142,7 +142,7 @@ import Testing
     }
 
     @Test func documentsAreServedWholeUnlessTheyAreEmptyOrTheNodeLeaves() async throws {
-        node.metadata.shareMetadata(of: manifest, bytes: [3], repository: "r.test/a") {
+        node.metadata.shareMetadata(of: manifest, key: ManifestKey(manifest: [3]), repository: "r.test/a") {
             try? File.sealed(name: "document", $0 == 0 ? [] : [1, 2])
         }
         node.metadata.shareMetadata(ofLayer: LayerKey(secret: manifest)) { try? File.sealed(name: "part", [UInt8($0)]) }
@@ -155,7 +155,7 @@ import Testing
 
     @Test func sharingMetadataLeavesTheRecordsToItsOwners() async throws {
         await join(manifest, key: nil)
-        node.metadata.shareMetadata(of: manifest, bytes: [3], repository: "r.test/a") { _ in nil }
+        node.metadata.shareMetadata(of: manifest, key: ManifestKey(manifest: [3]), repository: "r.test/a") { _ in nil }
         node.metadata.settle(.config, of: manifest, isHere: true)
         let ids: [WireID] = [publicIndex.blob, config.blob]
         node.partTable.publish(ids)

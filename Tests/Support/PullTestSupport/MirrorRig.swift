@@ -51,6 +51,12 @@ struct PushedImage {
         LayerKey.ManifestSecret(host: repository.registry, manifest: document).key(of: blob)
     }
 
+    /// The key of a blob that is no tar layer, if the image is private.
+    func sampledKey(of number: Int) -> LayerKey {
+        LayerKey.ManifestSecret(host: repository.registry, manifest: document)
+            .key(of: digests[number], sample: Array(blobs[number].suffix(4096)))
+    }
+
     /// Pushes an image with random layers of these sizes.
     static func push(
         to registry: RegistryFixture, _ name: String, layers: [Int], credential: RegistryCredential? = nil

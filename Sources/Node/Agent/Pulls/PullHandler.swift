@@ -227,7 +227,7 @@ final class PullHandler: Sendable {
                 artifact.obstacle = "it is an artifact, not a container image"
                 throw LeftToContainerd(PullPlan(artifact))
             }
-            return try await images.containers.manifest(document, by: reference)
+            return try await images.containers.manifest(document, by: reference, isRestoring: request.chain != nil)
         }
     }
 

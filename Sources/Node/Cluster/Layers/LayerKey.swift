@@ -21,7 +21,7 @@ package struct LayerKey: Hashable, Sendable {
         secret = SHA256.hash(Array("chunkd layer key 1\0\(host)\0".utf8) + names + sample)
     }
 
-    /// Derives the keys of blobs whose samples cannot or must not be used. Only nodes that have the manifest can do that.
+    /// Derives keys that count only for one manifest from one registry.
     package struct ManifestSecret: Sendable {
         private let secret: Digest
 
@@ -29,6 +29,9 @@ package struct LayerKey: Hashable, Sendable {
             secret = SHA256.hash(Array("chunkd manifest secret 1\0\(host)\0".utf8) + manifest)
         }
 
+        package func key(of blob: Digest, sample: [UInt8]) -> LayerKey { key(of: SHA256.hash(blob.rawBytes + sample)) }
+
+        /// For a public image only, since it takes nothing but the manifest.
         package func key(of blob: Digest) -> LayerKey {
             LayerKey(secret: SHA256.hash(Array("chunkd blob key 1\0".utf8) + secret.rawBytes + blob.rawBytes))
         }
@@ -36,6 +39,14 @@ package struct LayerKey: Hashable, Sendable {
 
     /// The end of the compressed layer, which depends on all that precedes it.
     package static func sampleRange(ofSize size: UInt64) -> Range<UInt64> { size - min(size, sampleSize)..<size }
+
+    /// A native blob ends with its seek table or with padding, so it is sampled in the middle.
+    package static func sampleRange(of blob: Descriptor) -> Range<UInt64> {
+        guard [MediaTypes.blobRaw, MediaTypes.blobZstd].contains(blob.mediaType) else {
+            return sampleRange(ofSize: blob.size)
+        }
+        return sampleRange(ofSize: min(blob.size, max(sampleSize, blob.size / 2)))
+    }
 
     /// Takes the place of a manifest's digest in ids.
     package var name: Digest { SHA256.hash(Array("chunkd layer name 1\0".utf8) + secret.rawBytes) }

@@ -37,19 +37,23 @@ package final class ImageSharing: Sendable {
 
     /// Declares the interest of this node in an image. A mount (`isMounting`) waits until a tracker has named other
     /// interested nodes, or the time is over. For an image that was here before, trackers are told later, little by
-    /// little. Other blobs replace those with which the image has joined before.
+    /// little. Other blobs or another key replace those with which the image has joined before.
+    /// - Parameter names: the source of `key`, and the image's name in the cluster view.
     package func join(
         _ image: Digest, from repository: String, blobs keys: [BlobKey], digests: [Digest?], key: ManifestKey?,
-        fileKeys: [Digest: ManifestKey] = [:], layers: Set<HeldLayer> = [], isMounting: Bool = true
+        names: (key: ImageKey, identity: ImageIdentity)? = nil, fileKeys: [Digest: ManifestKey] = [:],
+        layers: Set<HeldLayer> = [], isMounting: Bool = true
     ) async {
         var new = SharedImage(image, from: repository, keys: keys, digests: digests, key: key, fileKeys: fileKeys)
         new?.layers = layers
+        new?.imageKey = names?.key
+        if let names { new?.identity = names.identity }
         if !digests.isEmpty, let parts = new?.parts { new?.provider = provider(of: parts, digests, in: image) }
         guard let shared = new else { return images.withLock { replace(image, by: nil, in: &$0) } }
         let isNew: Bool = images.withLock { images in
-            guard images.all[image]?.keys != keys else { return false }
+            guard images.all[image]?.keys != keys || images.all[image]?.key != key else { return false }
             replace(image, by: shared, in: &images)
-            metadata.keep(image)
+            metadata.keep(shared.imageKey?.name(of: image) ?? image)
             return true
         }
         guard isNew else { return add(layers, to: image) }
@@ -73,6 +77,9 @@ package final class ImageSharing: Sendable {
 
     private func replace(_ image: Digest, by new: SharedImage?, in images: inout SharedImages, alone: [BlobKey] = []) {
         let old: MetadataProvider? = images.all[image]?.provider
+        if let key: ImageKey = images.all[image]?.imageKey, key != new?.imageKey {
+            metadata.withdraw(key.name(of: image))
+        }
         let unused: (ids: [WireID], layers: [LayerKey]) = images.set(new, for: image)
         if old !== new?.provider {
             if let provider = new?.provider { partTable.add(provider) }
@@ -126,6 +133,28 @@ package final class ImageSharing: Sendable {
 
     /// False until the image has joined.
     package func isPrivate(_ image: Digest) -> Bool { images.withLock { $0.all[image]?.key != nil } }
+
+    /// The key with which the image has joined.
+    package func key(of image: Digest) -> ImageKey? { images.withLock { $0.all[image]?.imageKey } }
+
+    /// By repository, the images whose keys no peer can derive.
+    package var provisional: [String: [Digest]] {
+        images.withLock { images in
+            images.all.reduce(into: [:]) { found, image in
+                if image.value.imageKey?.isProvisional == true {
+                    found[image.value.repository, default: []].append(image.key)
+                }
+            }
+        }
+    }
+
+    /// Whether a joined image has no key under which peers could request any of its data.
+    package func isUnreachable(_ image: Digest) -> Bool {
+        images.withLock { images in
+            guard let shared = images.all[image], shared.imageKey?.isProvisional == true else { return false }
+            return shared.layers.isEmpty && shared.blobKeys.allSatisfy { $0 == shared.key }
+        }
+    }
 
     /// The repository with which the image has joined.
     package func repository(of image: Digest) -> String? { images.withLock { $0.all[image]?.repository } }

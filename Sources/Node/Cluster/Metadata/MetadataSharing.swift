@@ -9,8 +9,8 @@ import Logging
 import PeerNetwork
 import Synchronization
 
-/// An image's config, lazy index and access trace, from peers and for them, so that a node needs only the manifest from
-/// the registry: docs/internals/formats/lazy.md, "Metadata among peers". Callers verify what they get.
+/// An image's config, lazy index and access trace, from peers and for them, so that a node needs little from the
+/// registry: docs/internals/formats/lazy.md, "Metadata among peers". Callers verify what they get.
 package final class MetadataSharing: Sendable {
     /// Time for which the metadata of an image that never arrives on this node is shared.
     private static let metadataLifetime: Duration = .seconds(600)
@@ -55,13 +55,14 @@ package final class MetadataSharing: Sendable {
 
     /// Shares the metadata of an image, unless its repository is not shared. Does nothing new if it is shared already.
     /// - Parameters:
-    ///   - bytes: the manifest. Only nodes that have it can find or request the metadata.
+    ///   - manifest: `ImageKey.name`. All other calls take it too.
+    ///   - key: only nodes that have it can find or request the metadata.
     ///   - supplier: opens a document by its number; nil when it is not here.
     package func shareMetadata(
-        of manifest: Digest, bytes: [UInt8], repository: String, supplier: @escaping @Sendable (Int) async -> File?
+        of manifest: Digest, key: ManifestKey, repository: String, supplier: @escaping @Sendable (Int) async -> File?
     ) {
         guard policy.policy(of: repository) != .none else { return }
-        add(manifest, key: ManifestKey(manifest: bytes), seeksPeers: true, supplier)
+        add(manifest, key: key, seeksPeers: true, supplier)
     }
 
     /// The same for a layer. All other calls take the name of its key in place of a manifest's digest.

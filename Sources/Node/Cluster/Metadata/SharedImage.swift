@@ -9,7 +9,9 @@ struct SharedImage {
 
     /// The key for the names; nil for a public image.
     let key: ManifestKey?
-    let identity: ImageIdentity
+    /// What `key` was made from.
+    var imageKey: ImageKey?
+    var identity: ImageIdentity
     let repository: String
     let keys: [BlobKey]
     /// Its blobs' ids, in order. Never empty: an image without blobs has nothing to share.

@@ -51,8 +51,7 @@ package struct ManifestLoader: Sendable {
         return try await origins.asking { try await load(download(digest, from: $0)) }.adding(origins)
     }
 
-    /// The manifest that a reference stands for now. An index leads to this platform's image. The manifest comes
-    /// from the registry, because getting it there proves the right to pull the image.
+    /// The manifest that a reference stands for now. An index leads to this platform's image.
     package func fetchManifest(_ reference: Reference) async throws -> ResolvedManifest {
         try await load(download(reference))
     }
@@ -130,9 +129,14 @@ package struct ManifestLoader: Sendable {
     }
 
     /// Checks a manifest and stores it. For an OCI image, this fetches its config, and asks the gate which layers it has.
-    package func load(_ document: RawManifest) async throws -> ResolvedManifest {
+    /// - Parameter running: the samples of a pull for containers. Those of other requests are begun here.
+    package func load(_ document: RawManifest, sampling running: Sampling? = nil) async throws -> ResolvedManifest {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
-        let manifest: ResolvedManifest
+        var sampling: Sampling? = running
+        if sampling == nil, document.named != nil, let origin = origins.first?.reference {
+            sampling = await dependencies.keys.beginSampling(bytes, at: origin.byDigest(digest), for: requester)
+        }
+        var manifest: ResolvedManifest
         if let part = document.oci?.config {
             for origin in origins { await registry.restoreRecords(from: bytes, of: origin.reference) }
             let config: [UInt8] =
@@ -144,6 +148,7 @@ package struct ManifestLoader: Sendable {
         } else {
             manifest = try ResolvedManifest(digest: digest, bytes: bytes, origins: origins, requester: requester)
         }
+        manifest.sampling = sampling
         guard let named = document.named else { return manifest }
         try await dependencies.disk.run { [content = dependencies.content] () throws(SystemError) in
             try content.write(.manifest, digest, bytes)
@@ -156,7 +161,20 @@ package struct ManifestLoader: Sendable {
         _ part: Descriptor, of image: Digest, manifest: [UInt8], _ origins: [ImageOrigin]
     ) async throws -> [UInt8] {
         if let bytes = await dependencies.stored(.config, part.digest, limit: OCILimits.maxConfigSize) { return bytes }
-        if let origin = origins.first { exchange?.share(image, manifest: manifest, of: origin.reference) }
+        guard let exchange, let origin: Reference = origins.first?.reference.byDigest(image),
+            await dependencies.keys.sharing(
+                of: origin, manifest,
+                model: FileList.isModel(manifest: manifest) ? (try? OCIJSON.decode(Manifest.self, from: manifest)) : nil
+            )?
+            .isPublic == true
+        else {
+            // The key of a private image is derived from its config too.
+            let bytes: [UInt8] = try await download(config: part, origins)
+            try await dependencies.store(.config, part.digest, bytes)
+            return bytes
+        }
+        await exchange.claim(image, for: .publicImage)
+        exchange.share(image, manifest: manifest, as: .publicImage, of: origin)
         // A peer that gets the config from this node asks for the index next.
         dependencies.cluster?.metadata.expect([.config, .index], of: image)
         do {
@@ -175,13 +193,15 @@ package struct ManifestLoader: Sendable {
     private func download(config part: Descriptor, of image: Digest, _ origins: [ImageOrigin]) async throws -> [UInt8] {
         if let bytes = await exchange?.config(part, of: image) { return bytes }
         do {
-            return try await origins.asking {
-                try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize)
-            }
+            return try await download(config: part, origins)
         } catch {
             guard let bytes = await exchange?.config(part, of: image, isLastResort: true) else { throw error }
             return bytes
         }
+    }
+
+    private func download(config part: Descriptor, _ origins: [ImageOrigin]) async throws -> [UInt8] {
+        try await origins.asking { try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize) }
     }
 
     /// Adds the chunk indexes of the layers that the gate has.

@@ -37,7 +37,10 @@ package struct ResolvedManifest: Sendable {
     /// The key of each file of a model, by layer ID. Empty for a public model, and before `ModelPuller` has set it.
     package var fileKeys: [Digest: ManifestKey] = [:]
     /// By repository: how the image is shared with peers, where `ImagePeers` has decided that ahead.
-    package var sharing: [String: SharingPolicy.SharingKey?] = [:]
+    package var sharing: [String: SharingPolicy.Sharing?] = [:]
+    /// The request's own key, once `ImageKeys` has decided on it, and the samples for it.
+    package var key: ImageKey?
+    package var sampling: Sampling?
     /// What the access checks have established. Only the check that defines a proof's type can create one.
     package var proofs: (model: (any Sendable)?, origin: (any Sendable)?)
     /// What the lookup of indexes has found out for the download of the layers that are still missing: their keys, the

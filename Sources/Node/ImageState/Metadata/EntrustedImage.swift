@@ -22,6 +22,8 @@ package struct EntrustedImage: Codable, Equatable, Sendable {
     package static let maxBytes: Int = 12 << 20
 
     package let repository: String
+    /// The secret of the image's key; nil if the sender has not derived it.
+    package var key: Digest?
     private let manifest: Data
     private let config: Data
     /// By `LayerPair.id`, in hex.

@@ -96,6 +96,10 @@ package struct TraceDocument: Codable, Sendable {
 package final class MetadataExchange: Sendable {
     /// Limit of traces in memory: 64 × 2 MiB = 128 MiB at worst, and a few KiB each as a rule.
     private static let maxTraces: Int = 64
+    /// When it is reached, all are forgotten, and peers get those documents once the image is open.
+    private static let maxClaims: Int = 4096
+    /// Nothing is shared under it.
+    private static let noKey: ImageKey = .random()
 
     package let cluster: ClusterNode
     private let content: ContentStore
@@ -104,36 +108,93 @@ package final class MetadataExchange: Sendable {
     private let traces: Mutex<[Digest: (document: TraceDocument, end: ContinuousClock.Instant)]> = Mutex([:])
     /// The index that peers last asked about, since they ask for many parts of it in a row.
     private let served: Mutex<(image: Digest, index: IndexDocument)?> = Mutex(nil)
+    /// For each image that has not joined its peers, the key of the request whose documents are stored.
+    private let claims: Mutex<[Digest: ImageKey]> = Mutex([:])
     private let isLearning: Atomic<Bool> = Atomic(false)
 
     package init(cluster: ClusterNode, content: ContentStore, disk: WorkQueue, gate: GateClient) {
         (self.cluster, self.content, self.disk, self.gate) = (cluster, content, disk, gate)
     }
 
+    // MARK: - Keys
+
+    /// The name of the image's documents for this request. One without a key of its own has that of the open image.
+    package func name(of manifest: ResolvedManifest) -> Digest {
+        (key(of: manifest) ?? Self.noKey).name(of: manifest.digest)
+    }
+
+    private func key(of manifest: ResolvedManifest) -> ImageKey? {
+        manifest.key ?? cluster.images.key(of: manifest.digest)
+    }
+
+    /// Documents are stored by the manifest's digest, and anyone can pull a copy of a manifest. So they are served under
+    /// one key only: that of the open image, or else that of the latest claim.
+    private func isOwner(_ key: ImageKey, of image: Digest) -> Bool {
+        (cluster.images.key(of: image) ?? claims.withLock { $0[image] }) == key
+    }
+
+    /// Removes what a request with another key has stored of an image that has not joined its peers.
+    /// - Parameter write: runs if the documents are now those of this key. It may block.
+    package func claim(_ image: Digest, for key: ImageKey, write: @escaping @Sendable () -> Void = {}) async {
+        await disk.run { [self] in
+            let joined: ImageKey? = cluster.images.key(of: image)
+            claims.withLock { claims in
+                if joined == nil, claims[image] != key {
+                    for kind in [ContentStore.Kind.lazy, .keys, .trace] { content.remove(kind, image) }
+                    served.withLock { $0 = nil }
+                    if claims.count >= Self.maxClaims { claims = [:] }
+                    claims[image] = key
+                }
+                if (joined ?? key) == key { write() }
+            }
+        }
+    }
+
+    /// Notes that an image has joined its peers, after which its own key decides.
+    package func endClaim(of image: Digest) { claims.withLock { $0[image] = nil } }
+
+    // MARK: - Announcing
+
     /// Begins or continues to share an image's metadata.
-    package func share(_ image: Digest, manifest bytes: [UInt8], of repository: Reference) {
+    package func share(_ manifest: ResolvedManifest) {
+        guard let key: ImageKey = key(of: manifest) else { return }
+        share(manifest.digest, manifest: manifest.bytes, as: key, of: manifest.reference)
+    }
+
+    package func share(_ image: Digest, manifest bytes: [UInt8], as key: ImageKey, of repository: Reference) {
         guard let document = try? OCIJSON.decode(Manifest.self, from: bytes) else { return }
         // Other manifests can name the config of another image, without having it.
         let config: Digest? =
             ImageManifest.isOCI(document) && ImageManifest.needsConfig(bytes) ? document.config.digest : nil
-        cluster.metadata.shareMetadata(of: image, bytes: bytes, repository: repository.name) { [weak self] number in
-            guard let bytes = await self?.document(number, of: image, config: config) else { return nil }
+        let name: Digest = key.name(of: image)
+        cluster.metadata.shareMetadata(
+            of: name, key: key.wireKey ?? ManifestKey(manifest: bytes), repository: repository.name
+        ) { [weak self] number in
+            // Traces in memory are kept by name.
+            func mayServe() -> Bool {
+                number == MetadataDocument.trace.rawValue || self?.isOwner(key, of: image) == true
+            }
+            guard mayServe(), let bytes = await self?.document(number, of: image, named: name, config: config),
+                mayServe()
+            else { return nil }
             return tolerating("cannot serve metadata to a peer") { try File.sealed(name: "metadata", bytes) }
         }
     }
 
     /// Announces the stored documents of an OCI image.
     package func announce(_ manifest: ResolvedManifest) async {
-        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        guard let key: ImageKey = key(of: manifest) else { return }
+        share(manifest)
+        let (name, isOwn): (Digest, Bool) = (key.name(of: manifest.digest), isOwner(key, of: manifest.digest))
         let hasConfig: Bool = !manifest.isModel || FileList.needsConfig(manifest: manifest.bytes)
-        cluster.metadata.settle(.config, of: manifest.digest, isHere: hasConfig)
+        cluster.metadata.settle(.config, of: name, isHere: isOwn && hasConfig)
         let hasIndex: Bool = await disk.run { [content] in content.existing(.lazy, manifest.digest) != nil }
-        cluster.metadata.settle(.index, of: manifest.digest, isHere: hasIndex)
+        cluster.metadata.settle(.index, of: name, isHere: isOwn && hasIndex)
     }
 
     // MARK: - Config
 
-    /// The config from a peer, verified. The caller stores it, or gets it elsewhere, and then settles it.
+    /// The config of a public image from a peer, verified. The caller stores it, or gets it elsewhere, and then settles it.
     package func config(_ part: Descriptor, of image: Digest, isLastResort: Bool = false) async -> [UInt8]? {
         guard part.size <= OCILimits.maxConfigSize else { return nil }
         await cluster.metadata.seekMetadata(.config, of: image, isFirst: true)
@@ -148,18 +209,22 @@ package final class MetadataExchange: Sendable {
 
     // MARK: - Index
 
-    package func storedIndex(of image: Digest) async -> IndexDocument? {
-        await disk.run { [content] in
-            content.contents(.lazy, image, limit: IndexDocument.maxBytes)
-                .flatMap { try? OCIJSON.decode(IndexDocument.self, from: $0) }
-        }
+    package func storedIndex(of image: Digest) async -> IndexDocument? { await disk.run { self.readIndex(of: image) } }
+
+    private func readIndex(of image: Digest) -> IndexDocument? {
+        content.contents(.lazy, image, limit: IndexDocument.maxBytes)
+            .flatMap { try? OCIJSON.decode(IndexDocument.self, from: $0) }
     }
 
-    /// Stores an index for peers. If that fails, they ask other sources.
-    package func store(_ index: IndexDocument, of image: Digest) async {
-        guard let bytes = try? OCIJSON.encode(index), bytes.count <= IndexDocument.maxBytes else { return }
-        await tolerating("cannot store a lazy index") {
-            try await disk.run { [content] in try content.write(.lazy, image, bytes) }
+    /// Changes the layers of the index that is stored for peers. If that fails, they ask other sources.
+    package func updateIndex(
+        of manifest: ResolvedManifest, _ change: @escaping @Sendable ([IndexDocument.Layer]) -> [IndexDocument.Layer]
+    ) async {
+        guard let key: ImageKey = key(of: manifest) else { return }
+        await claim(manifest.digest, for: key) { [self, image = manifest.digest] in
+            let index = IndexDocument(layers: change(readIndex(of: image)?.layers ?? []))
+            guard let bytes = try? OCIJSON.encode(index), bytes.count <= IndexDocument.maxBytes else { return }
+            tolerating("cannot store a lazy index") { try content.write(.lazy, image, bytes) }
         }
         served.withLock { $0 = nil }
     }
@@ -167,7 +232,10 @@ package final class MetadataExchange: Sendable {
     // MARK: - Trace
 
     /// Notes what a repository has for an image. `trace` is nil when it has none.
-    package func note(_ trace: AccessTrace?, of image: Digest, in repository: Reference, validFor lifetime: Duration) {
+    package func note(
+        _ trace: AccessTrace?, of manifest: ResolvedManifest, in repository: Reference, validFor lifetime: Duration
+    ) {
+        let image: Digest = name(of: manifest)
         let document: TraceDocument = TraceDocument(
             repository: TraceDocument.id(of: repository), secondsLeft: 0,
             trace: trace.map { String(decoding: $0.encoded(), as: UTF8.self) })
@@ -182,7 +250,8 @@ package final class MetadataExchange: Sendable {
     }
 
     /// Withdraws what this node knew of an image's trace.
-    package func forgetTrace(of image: Digest) {
+    package func forgetTrace(of manifest: ResolvedManifest) {
+        let image: Digest = name(of: manifest)
         traces.withLock { $0[image] = nil }
         cluster.metadata.settle(.trace, of: image, isHere: false)
     }
@@ -191,9 +260,10 @@ package final class MetadataExchange: Sendable {
     package func trace(
         of manifest: ResolvedManifest, isLastResort: Bool = false
     ) async -> (trace: AccessTrace?, validFor: Duration)? {
-        await cluster.metadata.seekMetadata(.trace, of: manifest.digest, isFirst: isLastResort)
+        let name: Digest = name(of: manifest)
+        await cluster.metadata.seekMetadata(.trace, of: name, isFirst: isLastResort)
         var search: MetadataSearch = MetadataSearch(
-            cluster.metadata, for: .trace, of: manifest.digest, limit: TraceDocument.maxBytes, mayWait: !isLastResort)
+            cluster.metadata, for: .trace, of: name, limit: TraceDocument.maxBytes, mayWait: !isLastResort)
         while let (peer, bytes) = await search.next() {
             do {
                 let document: TraceDocument = try OCIJSON.decode(TraceDocument.self, from: bytes)
@@ -204,7 +274,7 @@ package final class MetadataExchange: Sendable {
                 if let trace, !Self.matches(trace, manifest) { continue }
                 return (trace, min(.seconds(document.secondsLeft), TraceDocument.lifetime))
             } catch {
-                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
+                cluster.metadata.noteWrongMetadata(of: name, from: peer)
             }
         }
         return nil
@@ -242,25 +312,29 @@ package final class MetadataExchange: Sendable {
     }
 
     package func announceLearnedTrace(of manifest: ResolvedManifest) {
-        guard !cluster.metadata.has(.learnedTrace, of: manifest.digest) else { return }
-        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        cluster.metadata.settle(.learnedTrace, of: manifest.digest, isHere: true)
+        // The image may have got another key since its recording began.
+        var open: ResolvedManifest = manifest
+        open.key = cluster.images.key(of: manifest.digest) ?? manifest.key
+        guard !cluster.metadata.has(.learnedTrace, of: name(of: open)) else { return }
+        share(open)
+        cluster.metadata.settle(.learnedTrace, of: name(of: open), isHere: true)
     }
 
     /// The first learned trace of a peer that matches the image. No peer is waited for.
     package func learnedTrace(of manifest: ResolvedManifest) async -> AccessTrace? {
-        await learnedTrace(of: manifest.digest) { Self.matches($0, manifest) }
+        await learnedTrace(of: name(of: manifest)) { Self.matches($0, manifest) }
     }
 
     /// One peer's learned trace, if it matches the image.
     package func learnedTrace(of manifest: ResolvedManifest, from peer: NodeName) async -> AccessTrace? {
-        share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
-        await cluster.metadata.seekMetadata(.learnedTrace, of: manifest.digest, isFirst: true)
+        share(manifest)
+        await cluster.metadata.seekMetadata(.learnedTrace, of: name(of: manifest), isFirst: true)
         let bytes: [UInt8]? = await cluster.metadata.metadataPart(
-            MetadataDocument.learnedTrace.rawValue, size: LearnedTrace.maxBytes, of: manifest.digest, from: peer)
+            MetadataDocument.learnedTrace.rawValue, size: LearnedTrace.maxBytes, of: name(of: manifest), from: peer)
         return bytes.flatMap { try? AccessTrace(decoding: $0) }.flatMap { Self.matches($0, manifest) ? $0 : nil }
     }
 
+    /// - Parameter image: the `name` of its documents.
     package func learnedTrace(of image: Digest, where isUsable: @Sendable (AccessTrace) -> Bool) async -> AccessTrace? {
         await cluster.metadata.seekMetadata(.learnedTrace, of: image, isFirst: false)
         var search: MetadataSearch = MetadataSearch(
@@ -283,7 +357,7 @@ package final class MetadataExchange: Sendable {
     // MARK: - For peers
 
     /// What has a digest is hashed first: this node's copy of a layer may be damaged, or from another index.
-    private func document(_ number: Int, of image: Digest, config: Digest?) async -> [UInt8]? {
+    private func document(_ number: Int, of image: Digest, named name: Digest, config: Digest?) async -> [UInt8]? {
         switch MetadataDocument(rawValue: number) {
         case .config:
             guard let config else { return nil }
@@ -293,7 +367,7 @@ package final class MetadataExchange: Sendable {
             guard await disk.run({ [content] in content.existing(.lazy, image) != nil }) else { return nil }
             return await servedIndex(of: image).flatMap { try? OCIJSON.encode($0) }
         case .trace:
-            guard let known = traces.withLock({ $0[image] }), .now < known.end else { return nil }
+            guard let known = traces.withLock({ $0[name] }), .now < known.end else { return nil }
             var document: TraceDocument = known.document
             document.secondsLeft = (known.end - .now).components.seconds
             return try? OCIJSON.encode(document)

@@ -58,7 +58,8 @@ package struct SmallFileExchange: SmallFilePeers {
     }
 
     private func share(_ bundle: SmallFileBundle) {
-        metadata.shareMetadata(of: bundle.id, bytes: bundle.secret, repository: bundle.repository) { number in
+        metadata.shareMetadata(of: bundle.id, key: ManifestKey(manifest: bundle.secret), repository: bundle.repository)
+        { number in
             guard number == MetadataDocument.config.rawValue else { return nil }
             var bytes: [UInt8]? = bundle.cachedBytes()
             if bytes == nil {

@@ -20,8 +20,10 @@ package struct ContentStore: Sendable {
         case trace
         /// The rights under which a model's file or a tar layer was obtained, named by its layer ID or its pair.
         case access
-        /// The keys of an image's layers, named by its manifest.
+        /// The keys of a public image's layers, named by its manifest.
         case keys
+        /// The key of a private image, named by its manifest.
+        case key
         /// A layer's attestation, and the tar metadata that it covers if chunkgate's differs. Named by its pair.
         case attestation = "voucher"
         case headers
@@ -163,7 +165,7 @@ package struct ContentStore: Sendable {
             case .access, .chain: break
             }
         }
-        for kind in [Kind.lazy, .keys, .parents, .trace, .manifest] { remove(kind, manifest) }
+        for kind in [Kind.lazy, .keys, .key, .parents, .trace, .manifest] { remove(kind, manifest) }
     }
 
     /// Removes the files of manifests that were last fetched before `time`, in Unix seconds, and never became an image.

@@ -52,9 +52,9 @@ struct ModelPuller {
         return try await images.space.keepingLayers(of: manifest) { try await admit(manifest, progress: progress) }
     }
 
-    /// Adds the file keys to a model that is on the node. If they cannot be derived, the manifest's key stands in.
+    /// Adds the file keys to a model that is on the node. If they cannot be derived, a provisional one stands in.
     func withKeys(_ manifest: ResolvedManifest) async -> ResolvedManifest {
-        guard dependencies.cluster != nil, let key = await images.peers.sharing(of: manifest)?.key else {
+        guard dependencies.cluster != nil, await images.peers.sharing(of: manifest)?.isPublic == false else {
             return manifest
         }
         var keyed: ResolvedManifest = manifest
@@ -68,7 +68,9 @@ struct ModelPuller {
             dependencies.logger.warning(
                 "the files of a model are not shared with peers, because access to them could not be shown",
                 metadata: ["manifest": "\(manifest.digest)", "error": "\(error)"])
-            for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.diffID] = key }
+            let key = ImageKey.random()
+            keyed.key = manifest.key ?? key
+            for layer in manifest.layers where layer.isFile { keyed.fileKeys[layer.diffID] = key.wireKey }
         }
         return keyed
     }
@@ -88,8 +90,8 @@ struct ModelPuller {
                 return FilePuller.Job(file, FileAccess(secret: key, repository: origin.name))
             }
         } else {
-            let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
-            all = try await jobs(for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
+            let sharing: SharingPolicy.Sharing? = await images.peers.sharing(of: requested, at: origin)
+            all = try await jobs(for: requested, at: origin, isPublic: sharing?.isPublic == true)
         }
         var (manifest, needed) = try await lookUp(requested, all, find: find)
         guard needed.isEmpty, manifest.missingLayers.isEmpty else { throw PullRequest.NotLazy() }
@@ -113,9 +115,9 @@ struct ModelPuller {
     private func admit(_ requested: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest
     {
         let origin: Reference = requested.request.reference
-        let sharing: SharingPolicy.SharingKey? = await images.peers.sharing(of: requested, at: origin)
+        let sharing: SharingPolicy.Sharing? = await images.peers.sharing(of: requested, at: origin)
         let all: [FilePuller.Job] = try await jobs(
-            for: requested, at: origin, isPublic: sharing.map { $0.key == nil } ?? false)
+            for: requested, at: origin, isPublic: sharing?.isPublic == true)
         let (found, needed) = try await lookUp(requested, all) { await images.indexes.indexed($0) }
         var manifest: ResolvedManifest = found
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }

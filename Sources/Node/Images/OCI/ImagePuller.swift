@@ -126,7 +126,9 @@ struct ImagePuller {
     func offerToIndexer(_ manifest: ResolvedManifest) async {
         // A holder would have to download what the indexer asks for.
         if table.retained.contains(manifest.digest) { return }
-        if let offers, await peers.sharing(of: manifest) != nil { offers.begin(manifest) }
+        if let offers, await peers.sharing(of: manifest) != nil {
+            offers.begin(await dependencies.keys.keyed(manifest))
+        }
     }
 
     /// Shares the layers of an open image whose keys were not known, and has those indexed that have no attestation.
@@ -185,8 +187,10 @@ struct ImagePuller {
         let areSampled: Bool = layers.allSatisfy { manifest.layerKeys[$0.pair] != nil }
         let origin: Reference = areSampled ? manifest.request.reference : manifest.reference
         let secret = LayerKey.ManifestSecret(host: origin.registry, manifest: manifest.bytes)
+        let image: ImageKey = await dependencies.keys.keyed(manifest).key ?? .random()
         let named: [(blob: Descriptor, key: LayerKey)] = layers.map {
-            ($0.descriptor, manifest.layerKeys[$0.pair] ?? secret.key(of: $0.descriptor.digest))
+            let blob: Digest = $0.descriptor.digest
+            return ($0.descriptor, manifest.layerKeys[$0.pair] ?? image.key(of: blob) ?? secret.key(of: blob))
         }
         return await spools.join(named, from: puller.source(origin, for: nil, peers: dependencies.cluster))
     }

@@ -71,8 +71,14 @@ package final class PullCoordinator {
     }
 
     /// Loads the rest of the image's description, once it is decided that chunkd takes the image.
-    package func manifest(_ document: RawManifest, by reference: Reference) async throws -> ResolvedManifest {
-        let manifest: ResolvedManifest = try await puller.loader.load(document)
+    /// - Parameter isRestoring: containerd has snapshots of the layers already.
+    package func manifest(_ document: RawManifest, by reference: Reference, isRestoring: Bool = false) async throws
+        -> ResolvedManifest
+    {
+        let sampling: Sampling? =
+            isRestoring
+            ? nil : await opener.pulls.callers.sampling(document.bytes, at: reference.byDigest(document.digest))
+        let manifest: ResolvedManifest = try await puller.loader.load(document, sampling: sampling)
         opener.hydrator.noteRequestedForContainers(document.digest)
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }
@@ -95,10 +101,7 @@ package final class PullCoordinator {
             throw LeftToContainerd(PullPlan(facts))
         }
         // Layers that reach the node count as known to other images, even if this pull is refused afterwards.
-        if !manifest.missingLayers.isEmpty {
-            try await opener.access.admitDownload(
-                of: manifest, caller: opener.pulls.unconfirmedClient(of: manifest.request.reference))
-        }
+        if !manifest.missingLayers.isEmpty { try await opener.access.admitDownload(of: manifest) }
         try await puller.space.keepingLayers(of: manifest) {
             let indexed: ResolvedManifest = await puller.indexes.indexed(manifest)
             var facts: PullPlan.Facts = known

@@ -50,9 +50,7 @@ package struct ImageOpener {
     package func open(
         _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
     ) async throws -> GateProtocol.ImageInfo {
-        let isForContainers: Bool = name != nil && hydrator.requestedForContainers.contains(manifest.digest)
-        let admission: ImageAccess.Admission = try await access.admit(
-            manifest, caller: isForContainers ? pulls.unconfirmedClient(of: manifest.request.reference) : nil)
+        let admission: ImageAccess.Admission = try await access.admit(manifest)
         if case .chunkd = manifest.content, table.states[manifest.digest] == nil {
             return try await nativeTurns.run("\(manifest.request.reference.name)@\(manifest.digest)") { @Sendable in
                 try await locks.holding(manifest.digest) {
@@ -129,8 +127,7 @@ package struct ImageOpener {
 
     /// Mounts an image that the caller has pulled without its lock, and whose layers the caller still protects.
     func mount(pulled manifest: ResolvedManifest, name: String) async throws {
-        let admission: ImageAccess.Admission = try await access.admit(
-            pulled: manifest, caller: pulls.unconfirmedClient(of: manifest.request.reference))
+        let admission: ImageAccess.Admission = try await access.admit(pulled: manifest)
         do {
             _ = try await authorizeAndOpen(manifest, admission, name: name, mount: true) { $0 }
         } catch  where Self.hasLostLayer(manifest, error) {

@@ -25,6 +25,11 @@ struct NativeImageKind: ImageKind {
     let dependencies: ImageDependencies
     let access: LayerAccess?
 
+    /// False while another request for the same manifest has joined the image's peers with its own key.
+    private var isJoined: Bool {
+        manifest.key == nil || manifest.key == dependencies.cluster?.images.key(of: manifest.digest)
+    }
+
     /// The manifest lists the blobs.
     func pull(progress: @escaping PullProgress) -> ResolvedManifest { manifest }
 
@@ -98,7 +103,8 @@ struct NativeImageKind: ImageKind {
         _ digest: Digest, size: UInt64, read: (File) throws -> Part, from repository: (Reference) async throws -> Part
     ) async throws -> Part {
         func askPeers(isLastResort: Bool) async -> File? {
-            await dependencies.cluster?.images.fetchPart(
+            guard isJoined else { return nil }
+            return await dependencies.cluster?.images.fetchPart(
                 digest, size: size, of: manifest.digest, isLastResort: isLastResort)
         }
         if let file = await askPeers(isLastResort: false) { return try read(file) }
@@ -115,6 +121,7 @@ struct NativeImageKind: ImageKind {
     /// Offers a part to peers. The file is hashed before each answer: if it were damaged, peers would distrust this
     /// node, and this node could not tell why.
     private func offer(_ kind: ContentStore.Kind, _ digest: Digest) {
+        guard isJoined else { return }
         dependencies.cluster?.images.offer(digest, of: manifest.digest) {
             [content = dependencies.content, disk = dependencies.disk] in
             try await disk.run {

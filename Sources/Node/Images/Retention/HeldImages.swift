@@ -199,6 +199,13 @@ final class HeldImages {
             if entry.obstacle == .noSpace, hasRoom, !entry.isVerified { entries[image]?.obstacle = .copying }
             if entry.obstacle != nil, entry.offeredAt + Self.lifetime < .now { entries[image] = nil }
         }
+        // Only a member's description can bring the key that an earlier release has not stored.
+        await reopen(
+            entries.filter { image, entry in
+                entry.offer.isEntrusted == true && entry.obstacle == nil && !entry.sources.isEmpty
+                    && table.retained.contains(image)
+                    && opener.dependencies.cluster?.images.isUnreachable(image) == true
+            }.map(\.key))
         dropReplacedSubsets()
         for image in table.retained where running[image] == nil && table.states[image] == nil {
             table.apply(.removed, to: image)

@@ -70,6 +70,7 @@ struct ImageEntruster {
         let repository: String = manifest.reference.name
         let documents = manifest.image.whole ?? (manifest.bytes, manifest.image.config)
         var image = EntrustedImage(repository: repository, manifest: documents.manifest, config: documents.config)
+        if case .derived(let secret)? = opener.dependencies.cluster?.images.key(of: stored) { image.key = secret }
         let digest: Digest = image.digest
         for layer in manifest.layers where layer.isFile {
             let rights: [FileAccess] = await keys.ledger.entries(of: layer.diffID)

@@ -34,7 +34,7 @@ struct RetentionOpener {
     func entrusted(_ offer: RetentionOffer, by nodes: [NodeName], stored: Digest) async throws -> Share? {
         let image: Reference = try Reference(offer.reference).byDigest(offer.manifest)
         guard let entruster, allowsPrivateImages,
-            [.byCredentials, .manifest].contains(opener.peers.policy.policy(of: image.name)),
+            [.byCredentials, .keyed].contains(opener.peers.policy.policy(of: image.name)),
             opener.dependencies.cluster?.images.isPublic(offer.manifest) == false
         else { return nil }
         // Whatever peers lack is requested without credentials, which a member must not be able to borrow.
@@ -50,6 +50,7 @@ struct RetentionOpener {
             manifest.sharing[image.name] = await opener.peers.policy.sharing(of: image.name, manifest: manifest.bytes) {
                 false
             }
+            manifest.key = found.key.map(ImageKey.derived) ?? .random()
             manifest.request.priority = .preheat
             manifest.request.searchesRepositories = false
             // `MetadataSweeper` finds the files of an image that is never opened by its manifest.
@@ -80,11 +81,13 @@ struct RetentionOpener {
         let reference = try Reference(offer.reference)
         var loader: ManifestLoader = opener.resolver.loader
         loader.requester = Requester(nodeFor: reference)
+        // This precedes the loader, which samples an image that it takes for private.
+        let mayBePublic: Bool = offer.isPublic == true && notePublicOffer(of: reference.byDigest(offer.manifest))
         var manifest: ResolvedManifest = try await loader.fetchManifest(reference)
         guard manifest.digest == offer.manifest else {
             throw RegistryError(.notFound, "\(offer.reference) is another image")
         }
-        let isPrivate: Bool = try await decidePrivacy(of: manifest, isOfferedAsPublic: offer.isPublic == true)
+        let isPrivate: Bool = try await decidePrivacy(of: manifest, mayBePublic: mayBePublic)
         if isPrivate, !allowsPrivateImages { throw Self.privateImage }
         if isPrivate { try await opener.resolver.proveDownload(of: manifest) }
         manifest.request.priority = .preheat
@@ -93,15 +96,19 @@ struct RetentionOpener {
     }
 
     /// Peers find an image only under the visibility that they give it. An open image keeps the one that it has.
-    private func decidePrivacy(of manifest: ResolvedManifest, isOfferedAsPublic: Bool) async throws -> Bool {
+    private func notePublicOffer(of image: Reference) -> Bool {
+        guard image.isInRegistry, opener.peers.policy.policy(of: image.name) == .byCredentials,
+            let digest: Digest = image.digest, opener.dependencies.cluster?.images.isPrivate(digest) == false,
+            let visibility: ImageVisibility = registry.visibility
+        else { return false }
+        visibility.offeredAsPublic.withLock { $0[digest] = image.name }
+        return true
+    }
+
+    private func decidePrivacy(of manifest: ResolvedManifest, mayBePublic: Bool) async throws -> Bool {
+        guard await opener.peers.sharing(of: manifest)?.isPublic == false else { return false }
         let image: Reference = manifest.reference.byDigest(manifest.digest)
-        guard isOfferedAsPublic, image.isInRegistry, opener.peers.policy.policy(of: image.name) == .byCredentials,
-            opener.dependencies.cluster?.images.isPrivate(manifest.digest) == false,
-            let visibility: ImageVisibility = opener.dependencies.registry.visibility
-        else { return await opener.peers.sharing(of: manifest)?.key != nil }
-        visibility.offeredAsPublic.withLock { $0[manifest.digest] = image.name }
-        if await opener.peers.sharing(of: manifest)?.key == nil { return false }
-        guard await visibility.verdict(on: image) == .restricted else {
+        if mayBePublic, await registry.visibility?.verdict(on: image) != .restricted {
             throw RegistryError(.unreachable, "\(image.registry) does not answer requests without credentials")
         }
         return true

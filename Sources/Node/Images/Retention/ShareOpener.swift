@@ -35,7 +35,7 @@ struct ShareOpener {
     func indexed(_ share: Share, settlesFor: ([BlobKey]) -> Bool) async throws -> Share {
         var manifest: ResolvedManifest = await opener.resolver.named(await loader.located(share.manifest))
         guard case .oci = manifest.content else { return Share(manifest: manifest, evidence: share.evidence) }
-        // What is looked up for an image is also served to the peers that have its manifest.
+        // What is looked up for an image is also served to the peers that have its key.
         let excluded: Set<Digest> = await opener.access.shares.unproven(in: manifest, by: share.evidence)
         if manifest.isModel {
             guard excluded.isEmpty else { throw PullRequest.NotLazy() }
@@ -71,7 +71,8 @@ struct ShareOpener {
 
     private func subset(of whole: ResolvedManifest, with blobs: [BlobKey]) async throws -> ResolvedManifest {
         var subset: ResolvedManifest = try whole.subset(Set(blobs.map(\.blob)))
-        subset.sharing = await opener.peers.deciding(whole).sharing
+        let decided: ResolvedManifest = await opener.peers.deciding(whole)
+        (subset.sharing, subset.key) = (decided.sharing, decided.key)
         subset.request.searchesRepositories = false
         return await loader.located(subset)
     }
@@ -122,7 +123,7 @@ struct ShareOpener {
         let manifest: ResolvedManifest = share.manifest
         guard share.entrusted != nil || manifest.image.whole != nil else { return }
         let image: Reference = manifest.request.reference
-        let isPublic: Bool = await opener.peers.sharing(of: manifest).map { $0.key == nil } ?? false
+        let isPublic: Bool = await opener.peers.sharing(of: manifest)?.isPublic == true
         let visibility: ImageVisibility? = opener.dependencies.registry.visibility
         await visibility?.note(isPublic ? .anonymous : .restricted, on: image)
         if isPublic { visibility?.offeredAsPublic.withLock { $0[manifest.digest] = image.name } }

@@ -29,6 +29,7 @@ package final class PullSources {
     private let table: ImageTable
     private let recorder: ImageRecorder
     nonisolated let documents: PulledDocuments
+    let callers: PullCallers
     private let reused: ReusedLayers
     private var sourceTable = PullSourceTable()
     private var loading: Task<Void, Never>?
@@ -40,7 +41,7 @@ package final class PullSources {
     private var lookups: Set<PullSourceTable.Key> = []
     /// Those that have met an outage. They are repeated at the next maintenance.
     private var postponed: Set<PullSourceTable.Key> = []
-    private var unconfirmedPulls: [PullSourceTable.Key: RegistryClient] = [:]
+    private let isForContainers: Bool
     private var outage = MirrorOutage(started: .now)
     private var awaitsReports: Bool
     /// Whether the mirror gives the agent the credentials of pulls.
@@ -55,7 +56,9 @@ package final class PullSources {
         self.dependencies = dependencies
         self.table = table
         self.recorder = recorder
+        isForContainers = forContainers
         documents = PulledDocuments(dependencies)
+        callers = PullCallers(dependencies, documents)
         reused = ReusedLayers(dependencies, table, prover)
         guard keepsCredentials else { return }
         Task { @ImageActor [weak self] in
@@ -64,20 +67,25 @@ package final class PullSources {
     }
 
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
-    /// - Parameter unconfirmed: the pull's own client, if only another mirror has allowed the pull.
-    package func noteMirrored(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+    /// - Parameter client: has only the pull's credentials.
+    /// - Parameter hasCredential: the mirror has passed them on to the agent.
+    package func noteMirrored(
+        _ image: Reference, document: FetchedManifest?, by client: RegistryClient, hasCredential: Bool
+    ) async {
         if let digest = image.digest { outage.note(PullSourceTable.Key(image.name, digest), at: .now) }
-        await note(image, document: document, unconfirmed: unconfirmed)
+        if isForContainers {
+            let reader = Sampling.Reader(client, .pull(isKept: hasCredential && keepsCredentials))
+            await callers.note(reader, of: image, document: document)
+        }
+        await note(image, document: document)
     }
 
-    func note(_ image: Reference, document: FetchedManifest?, unconfirmed: RegistryClient?) async {
+    func note(_ image: Reference, document: FetchedManifest?) async {
         guard let digest = image.digest else { return }
         await load()
         let key = PullSourceTable.Key(image.name, digest)
-        unconfirmedPulls[key] = unconfirmed
         if let document { documents.keep(document) }
         sourceTable.note(key, now: WallClock.seconds)
-        unconfirmedPulls = unconfirmedPulls.filter { sourceTable.pulls[$0.key] != nil }
         // This pull may have brought better credentials.
         lookups.remove(key)
         if case .manifest(let manifest)? = document?.document {
@@ -96,7 +104,7 @@ package final class PullSources {
         guard isNeeded, let digest = image.digest else { return false }
         await load()
         if sourceTable.pulls[PullSourceTable.Key(image.name, digest)]?.isActive != true {
-            await note(image, document: nil, unconfirmed: nil)
+            await note(image, document: nil)
         }
         return true
     }
@@ -140,11 +148,6 @@ package final class PullSources {
         }
     }
 
-    /// The client of the image's last pull, if the registry itself has not allowed that pull.
-    func unconfirmedClient(of image: Reference) -> RegistryClient? {
-        image.digest.flatMap { unconfirmedPulls[PullSourceTable.Key(image.name, $0)] }
-    }
-
     /// Tells the fetch engine the sources of the layers that are incomplete now. No refusal fails a reader until then.
     func update() {
         guard !isUpdateQueued, loading == nil || sourceTable.hasActive else { return }
@@ -160,6 +163,7 @@ package final class PullSources {
     func maintain() async {
         guard .now >= nextMaintenance else { return }
         nextMaintenance = .now + Self.maintenanceInterval
+        callers.expire()
         await load()
         guard sourceTable.hasActive else { return }
         lookups.subtract(exchange(&postponed, with: []))
@@ -168,9 +172,6 @@ package final class PullSources {
         guard table.isComplete else { return }
         sourceTable.expire(now: WallClock.seconds, isOnNode: isOnNode)
         lookups.formIntersection(sourceTable.unresolved)
-        unconfirmedPulls = unconfirmedPulls.filter { key, _ in
-            sourceTable.pulls[key].map { abs(WallClock.seconds - $0.pulledAt) < PullSourceTable.gracePeriod } ?? false
-        }
         await save()
     }
 

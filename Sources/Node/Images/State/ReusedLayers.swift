@@ -133,7 +133,7 @@ final class ReusedLayers {
                 // An outage neither is a refusal nor ends one.
                 return await last?.isRefused.value ?? false
             }
-            await pulls.note(image, document: nil, unconfirmed: pulls.unconfirmedClient(of: image))
+            await pulls.note(image, document: nil)
             return false
         }
         checks["\(image)"] = Check(isRefused: task)

@@ -121,7 +121,7 @@ package final class IndexOffers: Sendable {
             // If that upload fails, the offers below repeat it and report their errors.
             try? await earlyOffers.running[spool.key.name]?.wait()
         }
-        for (image, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
+        for (image, layers) in manifest.indexerGroups {
             // The layers that containerd has unpacked are left to a node that pulls them.
             let pulled: [OCIImage.Layer] = layers.filter { manifest.request.scope?.contains($0.diffID) != false }
             var offer = LayerOffer(

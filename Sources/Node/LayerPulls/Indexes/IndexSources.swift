@@ -114,7 +114,7 @@ package struct IndexSources: Sendable {
         guard repository.name == manifest.reference.name, let found = try? listing.get(),
             !found.artifacts.contains(where: { $0.artifactType == AccessTrace.mediaType })
         else { return }
-        exchange?.note(nil, of: manifest.digest, in: repository, validFor: TraceDocument.lifetime)
+        exchange?.note(nil, of: manifest, in: repository, validFor: TraceDocument.lifetime)
     }
 
     private func report(
@@ -221,7 +221,7 @@ package struct IndexSources: Sendable {
     private func layers(of manifest: ResolvedManifest, at indexer: IndexerClient) async throws -> [Digest: StoredLayer]
     {
         var found: [Digest: StoredLayer] = [:]
-        for (id, layers) in IndexProtocol.groups(of: manifest.allLayers, manifest: manifest.bytes) {
+        for (id, layers) in manifest.indexerGroups {
             for (diffID, parts) in try await indexer.index(of: id, layers: layers)?.layers ?? [:] {
                 found[diffID] = StoredLayer(id: id, parts: parts)
             }
@@ -242,21 +242,22 @@ package struct IndexSources: Sendable {
     /// proves nothing, since indexes are made after the first pull.
     func visitPeers(of manifest: ResolvedManifest, isLastResort: Bool, _ use: (IndexSource) async -> Bool) async -> Bool
     {
-        guard let cluster = dependencies.cluster else { return false }
-        await cluster.metadata.seekMetadata(.index, of: manifest.digest, isFirst: isLastResort)
+        guard let cluster = dependencies.cluster, let name: Digest = exchange?.name(of: manifest) else { return false }
+        // The pull of a public image has begun with its config.
+        await cluster.metadata.seekMetadata(.index, of: name, isFirst: isLastResort || name != manifest.digest)
         var search: MetadataSearch = MetadataSearch(
-            cluster.metadata, for: .index, of: manifest.digest, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
+            cluster.metadata, for: .index, of: name, limit: IndexDocument.maxBytes, mayWait: !isLastResort)
         while let (peer, bytes) = await search.next() {
             guard let document = try? OCIJSON.decode(IndexDocument.self, from: bytes),
                 document.layers.count <= OCILimits.maxLayers
             else {
-                cluster.metadata.noteWrongMetadata(of: manifest.digest, from: peer)
+                cluster.metadata.noteWrongMetadata(of: name, from: peer)
                 continue
             }
             let source: IndexSource = IndexSource(name: "peer \(peer)", index: document.index) { _ in
                 { diffID, kind, part in
                     let layer: OCIImage.Layer? = manifest.layers.first { $0.diffID == diffID }
-                    return try await read(kind, part, of: layer, in: document, manifest.digest, peer, cluster)
+                    return try await read(kind, part, of: layer, in: document, name, peer, cluster)
                 }
             }
             if await use(source) { return true }
@@ -276,11 +277,11 @@ package struct IndexSources: Sendable {
             dependencies.metrics, inline: document.layers[position].attestation)
     }
 
-    /// The config of an image from peers, verified.
+    /// The config of a public image from peers, verified.
     package func config(ofManifest bytes: [UInt8], in repository: Reference) async -> [UInt8]? {
         guard let part = try? OCIJSON.decode(Manifest.self, from: bytes).config else { return nil }
         let image: Digest = SHA256.hash(bytes)
-        exchange?.share(image, manifest: bytes, of: repository)
+        exchange?.share(image, manifest: bytes, as: .publicImage, of: repository)
         return await exchange?.config(part, of: image, isLastResort: true)
     }
 }
@@ -291,6 +292,11 @@ extension LayerKey {
 }
 
 extension ResolvedManifest {
+    /// Its tar layers by their IDs at the indexer. Empty without a key.
+    var indexerGroups: [(image: Digest, layers: [OCIImage.Layer])] {
+        key.map { IndexProtocol.groups(of: allLayers, manifest: $0.indexerName(manifest: bytes)) } ?? []
+    }
+
     /// The repositories that may have its lazy index; never empty. A model's index grants access to its files, so only
     /// the requested repository counts.
     var indexOrigins: [Reference] { isModel ? [request.reference.byDigest(publishedDigest)] : origins.map(\.reference) }

@@ -30,7 +30,7 @@ package struct LazyIndexLoader: Sendable {
     package var makeRoom: @Sendable () async -> Bool = { false }
     /// Learns of each layer that the gate has taken by its index.
     package var onTaken: @Sendable (LayerPair) -> Void
-    /// The layers that an image lists, and to which it has not proven access. Peers get nothing of them under its manifest.
+    /// The layers that an image lists, and to which it has not proven access. Peers get nothing of them under its key.
     package var unproven: @Sendable (ResolvedManifest) async -> [OCIImage.Layer] = { _ in [] }
 
     package init(
@@ -111,11 +111,14 @@ package struct LazyIndexLoader: Sendable {
     }
 
     private func lookUp(
-        _ manifest: ResolvedManifest, keys given: LayerKeys.Keys?, _ conclude: (Progress, IndexSources.Failures) -> Void
+        _ requested: ResolvedManifest, keys given: LayerKeys.Keys?,
+        _ conclude: (Progress, IndexSources.Failures) -> Void
     ) async -> ResolvedManifest {
-        if manifest.missingLayers.isEmpty { return manifest }
+        if requested.missingLayers.isEmpty { return requested }
+        let manifest: ResolvedManifest = await node.keys.keyed(requested)
         var progress: Progress = Progress(manifest: manifest)
-        sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        if let key = manifest.key { await sources.exchange?.claim(manifest.digest, for: key) }
+        sources.exchange?.share(manifest)
         if let keys = copies?.keys, keys.applies(to: manifest) {
             progress.keys = Task {
                 if let given { given } else { await keys.keys(of: manifest.missingDiffIDs, in: manifest) }
@@ -126,7 +129,9 @@ package struct LazyIndexLoader: Sendable {
         var failures = IndexSources.Failures()
         let mayBeLazy: Bool = !progress.missing.isEmpty
         if mayBeLazy {
-            node.cluster?.metadata.expect([.index], of: manifest.digest)
+            if let exchange = sources.exchange {
+                exchange.cluster.metadata.expect([.index], of: exchange.name(of: manifest))
+            }
             failures = await sources.visitIndexes(of: manifest, isPull: true) { await use($0, &progress) }
             failures.isRefused = failures.isRefused || progress.isRefused
             if failures.isRefused, !progress.missing.isEmpty {
@@ -178,11 +183,7 @@ package struct LazyIndexLoader: Sendable {
     private func findByLayer(_ progress: inout Progress, _ failures: inout IndexSources.Failures) async {
         guard let copies, let keys = progress.keys else { return }
         // Peers find the chunks of a public image without keys, so its start does not wait for them.
-        if progress.manifest.missingLayers.isEmpty,
-            await ImagePeers(dependencies: node, policy: copies.keys.policy).sharing(of: progress.manifest)?.key == nil
-        {
-            return
-        }
+        if progress.manifest.missingLayers.isEmpty, progress.manifest.key == .publicImage { return }
         progress.manifest.layerKeys = await keys.value
         await copies.search(progress.manifest.missingDiffIDs, progress.manifest.layerKeys) { found in
             for copy in found { progress.manifest.peerCopies[copy.layer.diffID, default: []].append(copy) }
@@ -327,29 +328,28 @@ package struct LazyIndexLoader: Sendable {
 
     private func keepForPeers(_ progress: Progress) async {
         guard let exchange = sources.exchange, !progress.shared.isEmpty else { return }
-        let image: Digest = progress.manifest.digest
         for layer in progress.manifest.layers where !layer.isFile && progress.added.contains(layer.diffID) {
             await copies?.keys.noteObtained(layer, from: progress.manifest.request.reference, in: progress.manifest)
             guard let attestation = progress.shared[layer.diffID]?.attestation else { continue }
             await copies?.keep(attestation: Array(attestation.utf8), of: layer.pair)
         }
-        let earlier: [IndexDocument.Layer] = await exchange.storedIndex(of: image)?.layers ?? []
         let foreign = Set(await unproven(progress.manifest).map(\.diffID)).subtracting(progress.added)
-        let layers: [IndexDocument.Layer] =
-            earlier.filter { progress.shared[$0.diffID] == nil }
-            + progress.shared.values.filter { !foreign.contains($0.diffID) }
-        await exchange.store(IndexDocument(layers: layers.sorted { $0.diffID < $1.diffID }), of: image)
+        await exchange.updateIndex(of: progress.manifest) { [shared = progress.shared] earlier in
+            (earlier.filter { shared[$0.diffID] == nil } + shared.values.filter { !foreign.contains($0.diffID) })
+                .sorted { $0.diffID < $1.diffID }
+        }
     }
 
     /// Fetches the checkpoints of layers that came with another image, in another compression. Without them, such a
     /// layer is read from its beginning.
-    package func findCheckpoints(for manifest: ResolvedManifest) async {
+    package func findCheckpoints(for requested: ResolvedManifest) async {
         var lacking: [OCIImage.Layer] = []
-        for (layer, _) in manifest.devices where layer.compression != .zstd && !layer.isFile {
+        for (layer, _) in requested.devices where layer.compression != .zstd && !layer.isFile {
             if await !layers.hasStoredCheckpoints(of: layer.pair) { lacking.append(layer) }
         }
         guard !lacking.isEmpty else { return }
-        sources.exchange?.share(manifest.digest, manifest: manifest.bytes, of: manifest.reference)
+        let manifest: ResolvedManifest = await node.keys.keyed(requested)
+        sources.exchange?.share(manifest)
         _ = await sources.visitIndexes(of: manifest, isPull: false) { source in
             let layers: [Digest: LazyIndex.Layer] = source.index.layers
             let read: IndexSource.Reader = source.reader(lacking.compactMap { layers[$0.diffID]?.checkpoints })

@@ -18,7 +18,7 @@ import Telemetry
 package struct LayerKeys: Sendable {
     package typealias Keys = [LayerPair: LayerKey]
 
-    /// Limit of a pull's wait for samples. Layers without one get a key from their manifest.
+    /// Limit of the wait for a public image's samples. Layers without one get a key from their manifest.
     private static let timeout: Duration = .seconds(3)
     private static let samplesAtOnce: Int = 8
 
@@ -42,9 +42,12 @@ package struct LayerKeys: Sendable {
 
     // MARK: - Deriving
 
-    /// The keys that the requested repository gives these layers. One peer samples them for all that pull the image.
+    /// The keys that the requested repository gives these layers. One peer samples a public image for all that pull it.
     package func keys(of layers: [OCIImage.Layer], in manifest: ResolvedManifest) async -> Keys {
         guard applies(to: manifest), !layers.isEmpty else { return [:] }
+        if await dependencies.keys.sharing(of: manifest, at: manifest.request.reference)?.isPublic != true {
+            return await dependencies.keys.keys(of: layers, in: manifest)
+        }
         let job: String = "\(manifest.request.reference.name)@\(manifest.digest)"
         let found: Keys? = try? await semaphore.run(job) { await derive(layers, manifest) }
         return found ?? [:]
@@ -94,23 +97,12 @@ package struct LayerKeys: Sendable {
     private func sample(
         _ layer: OCIImage.Layer, _ manifest: ResolvedManifest, until end: ContinuousClock.Instant
     ) async -> LayerKey? {
-        let (origin, range) = (manifest.request.reference, LayerKey.sampleRange(ofSize: layer.descriptor.size))
-        guard .now < end, !range.isEmpty else { return nil }
-        do {
-            let bytes: [UInt8] = try await withTimeout(end - .now) {
-                [registry = dependencies.registry(for: manifest)] in
-                try await RegistryClient.$retriesEnd.withValue(ContinuousClock.now) {
-                    try await registry.blob(layer.descriptor, range: range, of: origin, bypassingCaches: false)
-                }
-            }
-            dependencies.metrics.imageParts["registry"].increment(by: UInt64(bytes.count))
-            return LayerKey(host: origin.registry, layer, sample: bytes)
-        } catch {
-            dependencies.logger.info(
-                "a layer is shared only with nodes that pull the same image, since its key could not be derived",
-                metadata: ["image": "\(origin)", "layer": "\(layer.diffID)", "error": "\(error)"])
-            return nil
-        }
+        let origin: Reference = manifest.request.reference
+        guard layer.descriptor.size > 0 else { return nil }
+        return await Sampling.sample(
+            layer.descriptor, at: origin, by: dependencies.registry(for: manifest), until: end, retries: false,
+            dependencies
+        ).map { LayerKey(host: origin.registry, layer, sample: $0) }
     }
 
     // MARK: - Holding
