@@ -41,6 +41,17 @@ import Testing
         }
     }
 
+    @Test("those of a volume go when its incomplete model is no longer in use") func volumes() async throws {
+        let (store, name) = (store(), "r.example/a")
+        await store.store(.user("admin"), for: try Reference(name), now: 1000)
+        await store.store(.user("pod"), for: try Reference(name), isOfVolume: true, now: 1000)
+        await store.keep(only: [name], inUse: [], now: 1001)
+        await store.keep(only: [name], inUse: [name], now: 9000)
+        #expect(await store.credentials(for: name) == [.user("pod"), .user("admin")])
+        await self.store().keep(only: [name], inUse: [], now: 9000)
+        #expect(await self.store().credentials(for: name) == [.user("admin")])
+    }
+
     @Test("they are deleted after the grace period, unless an image needs them") func deletion() async throws {
         let store: PullCredentialStore = store()
         #expect(await !store.isCheckDue())

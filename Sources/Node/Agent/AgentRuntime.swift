@@ -369,7 +369,7 @@ package final class AgentRuntime: Sendable {
             await registry.keepRecords(only: repositories)
         }
         await registry.keepCredentials {
-            await images.sync.incompleteRepositories()?.union(buckets.pendingDownloads.map(\.repository))
+            await images.sync.incompleteRepositories(onlyInUse: $0)?.union(buckets.pendingDownloads.map(\.repository))
         }
     }
 

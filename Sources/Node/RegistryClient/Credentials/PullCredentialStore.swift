@@ -12,6 +12,8 @@ package final class PullCredentialStore: Sendable {
         var password: String
         /// Nil for a password. Otherwise `password` is a token of this kind.
         var kind: Kind?
+        /// True for a volume's, which the kubelet presents again at every mount.
+        var isOfVolume: Bool?
 
         enum Kind: String, Codable { case identityToken, bearer }
 
@@ -72,8 +74,13 @@ package final class PullCredentialStore: Sendable {
     var problem: String? { file.problem }
 
     /// Stores credentials that the registry has just accepted for the repository.
-    package func store(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async {
-        let accepted: Password = Password(credential)
+    package func store(
+        _ credential: RegistryCredential, for image: Reference, isOfVolume: Bool = false,
+        now: Double = WallClock.seconds
+    ) async {
+        var marked = Password(credential)
+        if isOfVolume { marked.isOfVolume = true }
+        let accepted = marked
         guard storage != .off, accepted.size <= Self.maxCredentialBytes else { return }
         let needed: Set<String> = usage.withLock { $0.needed }
         await file.update { entries in
@@ -123,12 +130,17 @@ package final class PullCredentialStore: Sendable {
     }
 
     /// Deletes the credentials of all other repositories whose grace period is over.
-    package func keep(only repositories: Set<String>, now: Double = WallClock.seconds) async {
+    /// - Parameter inUse: those of `repositories` for which the credentials of volumes stay too. Nil means all.
+    package func keep(
+        only repositories: Set<String>, inUse: Set<String>? = nil, now: Double = WallClock.seconds
+    ) async {
         usage.withLock { $0.needed = repositories }
         await file.update { entries in
             // The distance counts in both directions, since the clock may have been set back.
-            entries = entries.filter {
-                repositories.contains($0.key) || abs(now - $0.value.pulledAt) < Self.gracePeriod
+            for (name, entry) in entries where abs(now - entry.pulledAt) >= Self.gracePeriod {
+                let kept = entry.credentials.filter { $0.isOfVolume != true || inUse?.contains(name) != false }
+                let isNeeded = repositories.contains(name) && !kept.isEmpty
+                entries[name] = isNeeded ? Entry(credentials: kept, pulledAt: entry.pulledAt) : nil
             }
         }
     }

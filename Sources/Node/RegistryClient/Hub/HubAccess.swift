@@ -192,8 +192,8 @@ extension RegistryClient {
         guard let given = requester(for: access.reference.name)?.credentials.hubToken,
             let token = try? HubToken(Array(given.utf8), from: "the request")
         else { return }
-        await configuration.requestCredentials?.store(
-            .password(username: access.endpoint.description, password: token.value), for: access.reference)
+        await keep(
+            .password(username: access.endpoint.description, password: token.value), ofRequestFor: access.reference)
     }
 
     /// Performs a call with each token until the Hub accepts one. If it accepts none, the first refusal is the result.

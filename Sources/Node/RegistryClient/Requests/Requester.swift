@@ -61,7 +61,8 @@ extension RegistryClient {
     }
 
     package func keep(_ credential: RegistryCredential, ofRequestFor reference: Reference) async {
-        await configuration.requestCredentials?.store(credential, for: reference)
+        let isOfVolume = requester(for: reference.name)?.isExclusive == true
+        await configuration.requestCredentials?.store(credential, for: reference, isOfVolume: isOfVolume)
     }
 
     /// The client for an exclusive request to a registry, or the node's own. It shares no token, redirect or copy with
@@ -93,7 +94,7 @@ extension RegistryClient {
     func keepRequestCredential(for image: Reference) async {
         guard let credential = try? requester(for: image.name)?.credential.get() else { return }
         await configuration.visibility?.note(.untested, on: image)
-        await configuration.requestCredentials?.store(credential, for: image)
+        await keep(credential, ofRequestFor: image)
     }
 
     /// Reads the first byte of a blob. This is a proof only on an exclusive or anonymous client, which has no caches.
@@ -112,12 +113,12 @@ extension RegistryClient {
 
     /// Deletes the credentials of pulls and of requests for all other repositories, after a grace period.
     /// - Parameter needed: is called only when a check is due. With nil, all credentials stay.
-    package func keepCredentials(only needed: () async -> Set<String>?) async {
+    package func keepCredentials(only needed: (_ onlyInUse: Bool) async -> Set<String>?) async {
         var due: [PullCredentialStore] = []
         for case let store? in [configuration.pullCredentials, configuration.requestCredentials] {
             if await store.isCheckDue() { due.append(store) }
         }
-        guard !due.isEmpty, let repositories = await needed() else { return }
-        for store in due { await store.keep(only: repositories) }
+        guard !due.isEmpty, let repositories = await needed(false), let inUse = await needed(true) else { return }
+        for store in due { await store.keep(only: repositories, inUse: inUse) }
     }
 }
