@@ -20,6 +20,11 @@ import Testing
         #expect(!KernelVerdict.erofsTakesBlocks(release: "unknown", pageSize: 16 << 10))
     }
 
+    @Test func erofsWithoutFileHandlesIsNotUsed() {
+        #expect(!KernelVerdict.erofsHasHandles(release: "5.18.19-051819-generic"))
+        #expect(["5.19.0", "6.1.0-28-amd64"].allSatisfy { KernelVerdict.erofsHasHandles(release: $0) })
+    }
+
     @Test func requestsBehindTheFullQueueOfALoopDeviceHaveWaitedToo() {
         var failures = FailedReads()
         let began = Monotonic.now

@@ -46,7 +46,7 @@ enum KernelTest {
     /// Whether the kernel has an EROFS that can mount chunkd's images.
     static func hasErofs() -> Bool {
         KernelVerdict.erofsTakesBlocks(release: HostSystem.release, pageSize: sysconf(Int32(_SC_PAGESIZE)))
-            && Mount.hasErofs()
+            && KernelVerdict.erofsHasHandles(release: HostSystem.release) && Mount.hasErofs()
     }
 
     static func reads() -> KernelVerdict.Reads {

@@ -65,6 +65,9 @@ struct KernelVerdict: Equatable, Sendable {
         pageSize == Limits.blockSize || version(of: release).map { $0 >= (6, 4, 0) } == true
     }
 
+    /// Whether EROFS has the file handles by which overlayfs finds the original of a copy (law 34).
+    static func erofsHasHandles(release: String) -> Bool { version(of: release).map { $0 < (5, 19, 0) } != true }
+
     private static func version(of release: String) -> (Int, Int, Int)? {
         let numbers = release.prefix { $0.isNumber || $0 == "." }.split(separator: ".").compactMap { Int($0) }
         return numbers.count < 2 ? nil : (numbers[0], numbers[1], numbers.count > 2 ? numbers[2] : 0)
