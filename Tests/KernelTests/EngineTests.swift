@@ -360,9 +360,9 @@ struct EngineTests {
         let (requests, mount) = try ImageTree.make(source: "test")
         let tree = try BootstrapTree(image.bootstrap, devices: [UInt64(image.blob.count)])
         func serve(_ journal: AccessJournal) -> ImageTree {
-            ImageTree(
-                image.digest, tree, blobs: [],
-                channel: FuseChannel(requests, number: 3, slots: RequestSlots(journal)))
+            let served = ImageTree(FuseChannel(requests, number: 3, slots: RequestSlots(journal)))
+            served[0] = TreeContent(image: image.digest, mountPath: "", tree: tree)
+            return served
         }
         let outcome = Monitor<UInt64?>(nil)
         try Thread.start("stat") {
@@ -387,6 +387,35 @@ struct EngineTests {
         }.detach()
         let size = outcome.wait(until: .now.adding(milliseconds: 20_000)) { $0 }
         #expect(size == UInt64(image.blob.count))
+    }
+
+    @Test func aHiddenLayerIsCachedWhileItsFileIsOpen() throws {
+        let (image, _) = try image(chunks: 2)
+        let (requests, mount) = try ImageTree.make(source: "test")
+        let slots = RequestSlots(try AccessJournal.create(capacity: 64))
+        let served = ImageTree(FuseChannel(requests, number: 3, slots: slots))
+        let tree = try BootstrapTree(image.bootstrap, devices: [UInt64(image.blob.count)])
+        let layer = TreeContent(image: image.digest, mountPath: "", tree: tree, slot: 7)
+        served[7] = layer
+        try Thread.start("answers") {
+            let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
+            defer { buffer.deallocate() }
+            while (try? served.next(into: buffer)) != nil || !served.channel.hasEnded {}
+        }.detach()
+        defer { withExtendedLifetime(mount) {} }
+        let path = "/proc/self/fd/\(mount.descriptor)/\(image.digest.hex)"
+        func isCachedAfterHiding() -> Bool {
+            for isHidden in [false, true] {
+                served[7]?.isHidden = isHidden
+                #expect(Directory.exists(path) != isHidden)
+            }
+            return served.channel.isCached(node: layer.node(tree.root))
+        }
+        let file = try File(naming: path + "/big")
+        #expect(isCachedAfterHiding())
+        // This closes the file.
+        try retrying("dup2") { dup2(requests.descriptor, file.descriptor) }
+        #expect(!isCachedAfterHiding())
     }
 
     /// Answers requests on a thread until there is a read, and leaves that one.

@@ -77,9 +77,7 @@ try_container_files() {
     [ "$(stat -c '%n %i' /merged/1 /merged/3 /merged/small)" = "$numbers" ] || flaw "$engine: a copy-up changed an inode number"
     forget_pages
     umount /merged && mount -t overlay -o "${options%,}" overlay /merged
-    # Only EROFS has the UUID by which overlayfs finds the origin of a copy.
-    first=$(if grep -q '/mnt erofs ' /proc/mounts; then echo 1; else echo 2; fi)
-    [ "$(stat -c '%n %i' /merged/1 /merged/3 /merged/small | tail -n "+$first")" = "$(echo "$numbers" | tail -n "+$first")" ] ||
+    [ "$(stat -c '%n %i' /merged/1 /merged/3 /merged/small)" = "$numbers" ] ||
         flaw "$engine: a new mount changed an inode number"
     # shellcheck disable=SC2046  # a list of names
     bounded reader compare /merged $(cat /t/files) || flaw "$engine: a container's files differ from the image's"

@@ -164,7 +164,7 @@ def test_mount_path(scene, host):
     host.containerd.pull(image)
     (summary,) = (found for found in host.control("images")["images"] if found["manifestDigest"] == image.manifest)
     path = Path(summary["mountPath"])
-    assert summary["mounted"] and not [point for point in host.mounts() if "/views/" in point], host.mounts()
+    assert summary["mounted"] and not [point for point in host.mounts() if "/views/" in point and point.endswith("/fs")], host.mounts()
     read()
     assert not os.path.lexists(path.parent.with_name("0" * 64)) and not os.listdir(path.parent.parent)
     for upgrade in (False, True):

@@ -38,7 +38,8 @@ def test_mount_table(scene, host):
     images = [scene.image(scene.base(), *(scene.layer(f"file-{number}", 100) for number in range(49))) for _ in range(3)]
     for image in images:
         host.containerd.pull(image)
-    rig.until(TIMEOUT, "idle layers are unmounted", lambda: len(host.mounts()) <= IDLE_MOUNTS + len(running.layers))
+    limit = IDLE_MOUNTS + len(running.layers)
+    rig.until(TIMEOUT, "idle layers are unmounted", lambda: sum(not point.endswith("/views/layers") for point in host.mounts()) <= limit)
     scene.check_files(container.root, running.layers)
     scene.check_start(host, images[0])
 

@@ -273,7 +273,7 @@ final class ImageMounts: Sendable {
             }
         }
         guard let table = tolerating("cannot read the mount table", { try MountTable(store.directory) }) else { return }
-        let found: [MountEntry] = table.entries.filter { SpreadFile.isNamed(by: $0.source) }
+        let found: [MountEntry] = table.entries.filter { SpreadFile.isNamed(by: $0.imageSource) }
         spread.withLock { $0 = Set(MountTable(directory: store.directory, entries: found).images) }
         for image in table.images where engine.hasLost(image, mounts: table[image], isFresh: isFresh) { revive(image) }
     }

@@ -159,7 +159,7 @@ struct ImageUsers {
     /// The image that a mount shows, and its directory.
     private mutating func image(of entry: MountEntry) -> (hex: String, directory: String)? {
         for file in ["bootstrap.erofs", SpreadImage.fileName] {
-            if let found = Self.image(at: entry.source, file: file) { return found }
+            if let found = Self.image(at: entry.imageSource, file: file) { return found }
         }
         if nested[entry.device] == nil, SpreadFile.isNamed(by: entry.source) {
             nested[entry.device] = Self.image(at: entry.mountPoint, file: "mnt")

@@ -31,6 +31,11 @@ struct LayerLinks {
         return try Directory.names(root + "/lower").compactMap { UInt64($0) }
     }
 
+    /// The snapshot that has this layer. The search begins with the newest.
+    func snapshot(of layer: Digest) throws(SystemError) -> UInt64? {
+        try all().sorted(by: >).first { image(of: $0) == layer }
+    }
+
     /// The lower directories of an overlay, relative to the store.
     func lowerDirectories(of stack: GateProtocol.Stack) -> String {
         let paths: [String] = stack.lowers.map { "\(image(of: $0) == nil ? "snapshots" : "lower")/\($0)/fs" }

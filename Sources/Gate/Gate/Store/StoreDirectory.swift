@@ -11,7 +11,7 @@ import LinuxSystem
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
 ///     pulls/MANIFEST
 ///     unfinished/LAYER-RIGHT
-///     views/{images,empty,SNAPSHOT/fs}
+///     views/{images,layers,empty,upper,work,SNAPSHOT/fs}
 ///
 /// Immutable files (manifest, bootstrap, index) are checked against their digests whenever they are loaded. So they
 /// need no fsync: a file that a power cut tore is refused and fetched again.

@@ -78,6 +78,16 @@ package final class FuseChannel: Sendable {
         return poll(&entry, 1, 0) > 0 && entry.revents & Int16(POLLERR) != 0
     }
 
+    /// Whether the kernel has a node in memory. True also when that cannot be found out.
+    package func isCached(node: UInt64) -> Bool {
+        // With a negative offset, only the attributes are dropped, so this waits for no request.
+        let invalidateNode: Int32 = 2
+        var message = (UInt32(40), invalidateNode, UInt64(0), node, Int64(-1), Int64(0))
+        return withUnsafeBytes(of: &message) {
+            write(requests.descriptor, $0.baseAddress, $0.count) >= 0 || errno != ENOENT
+        }
+    }
+
     /// A request in the journal, and the time since which it waits if an earlier process had taken it.
     package typealias Held = (number: Int32, since: Monotonic?)
 

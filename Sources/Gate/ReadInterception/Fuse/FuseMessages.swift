@@ -115,6 +115,8 @@ package struct FuseFeatures: OptionSet, Sendable {
     package init(rawValue: UInt64) { self.rawValue = rawValue }
 
     package static let asyncRead = FuseFeatures(rawValue: 1 << 0)
+    /// A file can be looked up by its node alone.
+    package static let fileHandles = FuseFeatures(rawValue: 1 << 4)
     /// A directory's names come with their attributes.
     package static let listWithAttributes = FuseFeatures(rawValue: 1 << 13)
     /// Without it, a long read that fails in its second half counts as a short one, and EROFS takes what is missing for

@@ -16,6 +16,7 @@ protocol FuseBased: Engine {
 struct FuseServer {
     let files: DeviceFiles
     let trees: ImageTrees
+    let layers: LayerTrees
     let router: ReadRouter
     let requests: RequestLoop
     let shards: [Shard]
@@ -48,6 +49,8 @@ struct FuseServer {
         router = ReadRouter(counters: context.counters)
         requests = RequestLoop(files, router: router)
         trees = ImageTrees(router: router, slots: slots, supervisor: context.supervisor, log: log)
+        let directory = StoreDirectory(root: context.options.stateDirectory + "/gate")
+        layers = LayerTrees(trees, router: router, directory: directory)
     }
 }
 
@@ -164,14 +167,20 @@ extension FuseBased {
     }
 
     func mountTree(_ image: StoredImage, _ tree: TreeSource) throws(SystemError) {
-        try server.trees.mount(image, tree: try tree(), readAheadKiB: server.erofs.readAheadKiB)
+        let (read, readAhead) = (try tree(), server.erofs.readAheadKiB)
+        if try server.layers.mount(image, tree: read, readAheadKiB: readAhead) { return }
+        try server.trees.mount(image, tree: read, readAheadKiB: readAhead)
     }
 
     func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {
         server.trees.adopt(kept, blobs: blobs, records: records)
+        server.layers.detachDeadRoot()
     }
 
-    func hasFileSystem(of image: Digest) -> Bool { server.trees.isAlive(image) }
+    func hasFileSystem(of image: Digest) -> Bool {
+        server.layers.dropIfUnused(image)
+        return server.trees.isAlive(image)
+    }
 
     func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool {
         guard mounts.contains(where: \.isOnLoopDevice),
@@ -182,7 +191,7 @@ extension FuseBased {
     }
 
     func hasLost(_ image: Digest, mounts: [MountEntry], isFresh: Bool) -> Bool {
-        // A tree has a connection of its own, and lives if it was taken over.
+        // A tree has another connection, and lives if it was taken over.
         if mounts.contains(where: { $0.type == MountEntry.treeType }) { return !server.trees.serves(image) }
         // Only loop devices can be given the device files of a new connection.
         return isFresh && !mounts.contains(where: \.isOnLoopDevice)

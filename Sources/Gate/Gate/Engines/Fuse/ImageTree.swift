@@ -3,28 +3,27 @@ import Glibc
 import ImageFormat
 import LinuxSystem
 import ReadInterception
+import Synchronization
 
-/// The tree of one mounted image as a file system in user space, for kernels without EROFS. Names and metadata come
-/// from the bootstrap, which stays in memory. A read of data waits until the gate lets it go on. Thread-safe.
+/// A file system in user space, for kernels without EROFS: the tree of one image, or those of `LayerTrees`. Names and
+/// metadata come from the bootstraps, which stay in memory. A read of data waits until the gate lets it go on.
+/// Thread-safe.
 final class ImageTree: ReaderAnswers {
-    /// A blob's file, which has its bytes where a read was allowed.
-    struct Blob: Sendable {
-        let inode: UInt64
-        let data: File
-    }
-
-    let image: Digest
     let channel: FuseChannel
-    private let tree: BootstrapTree
-    /// In the order of the device table.
-    private let blobs: [Blob]
-    /// The factor from the bootstrap's inode numbers to those that programs see.
-    private let spacing: UInt64
+    private let bySlot = Mutex<[UInt64: TreeContent]>([:])
 
-    init(_ image: Digest, _ tree: BootstrapTree, blobs: [Blob], channel: FuseChannel, isSpread: Bool = false) {
-        spacing = isSpread ? SpreadImage.spacing : 1
-        (self.image, self.tree, self.blobs, self.channel) = (image, tree, blobs, channel)
+    init(_ channel: FuseChannel) { self.channel = channel }
+
+    var contents: [TreeContent] { bySlot.withLock { Array($0.values) } }
+
+    subscript(slot: UInt64) -> TreeContent? {
+        get { bySlot.withLock { $0[slot] } }
+        set { bySlot.withLock { $0[slot] = newValue } }
     }
+
+    func has(_ image: Digest) -> Bool { bySlot.withLock { $0.values.contains { $0.image == image } } }
+
+    private func content(of node: UInt64) -> TreeContent? { self[TreeContent.slot(ofNode: node)] }
 
     /// The type that the mount table shows for these file systems.
     static let type = "chunkd"
@@ -51,7 +50,7 @@ final class ImageTree: ReaderAnswers {
                 answer(held.number, .allow)
                 return nil
             }
-            switch try TreeAnswer(request, tree, spacing: spacing) {
+            switch try reply(to: request) {
             case .bytes(let bytes): channel.answer(request.unique, bytes)
             case .error(let error): channel.refuse(request.unique, error)
             }
@@ -63,11 +62,17 @@ final class ImageTree: ReaderAnswers {
         return nil
     }
 
+    private func reply(to request: FuseRequest) throws(ErofsError) -> TreeAnswer {
+        if let content = content(of: request.node) { return try TreeAnswer(request, content) }
+        return request.node > TreeContent.rootNode ? .error(ESTALE) : try TreeAnswer(request, above: contents)
+    }
+
     /// The parts of blobs that a read needs.
     private func parts(of node: UInt64, in range: Range<UInt64>) throws(ErofsError) -> [FuseRead.Part] {
-        try tree.pieces(of: TreeAnswer.inode(node, tree), in: range).filter { $0.device > 0 }.map { piece in
+        guard let content = content(of: node) else { return [] }
+        return try content.tree.pieces(of: content.inode(node), in: range).filter { $0.device > 0 }.map { piece in
             // No blob has inode 0, so such a read is denied.
-            let inode = piece.device <= blobs.count ? blobs[piece.device - 1].inode : 0
+            let inode = content.blob(of: piece)?.inode ?? 0
             return FuseRead.Part(inode: inode, range: piece.deviceOffset..<piece.deviceOffset + piece.count)
         }
     }
@@ -75,14 +80,15 @@ final class ImageTree: ReaderAnswers {
     func answer(_ number: Int32, _ verdict: ReadVerdict) {
         // Readers get EIO, as from EROFS. "No space left" would make them look at their own files.
         channel.end(number, verdict == .allow ? .allow : .deny(.io)) { read, buffer in
-            let node = TreeAnswer.inode(read.inode, tree)
+            guard let content = content(of: read.inode) else { return nil }
+            let (tree, node) = (content.tree, content.inode(read.inode))
             guard let size = tolerating("cannot read a bootstrap", { try tree.node(node).size }),
                 read.range.count <= buffer.count,
                 let pieces = tolerating("cannot read a bootstrap", { try tree.pieces(of: node, in: read.range) })
             else { return nil }
             // The kernel asks for whole pages. Fewer bytes are the end of the file.
             let count = Int(max(min(size, read.range.upperBound), read.range.lowerBound) - read.range.lowerBound)
-            if pieces.count == 1, let piece = pieces.first, piece.count == count, let blob = blob(of: piece) {
+            if pieces.count == 1, let piece = pieces.first, piece.count == count, let blob = content.blob(of: piece) {
                 return .part(blob.data, piece.deviceOffset..<piece.deviceOffset + piece.count)
             }
             // Holes have no piece.
@@ -91,7 +97,7 @@ final class ImageTree: ReaderAnswers {
             for piece in pieces {
                 let start = Int(piece.offset - read.range.lowerBound)
                 let room = UnsafeMutableRawBufferPointer(rebasing: buffer[start..<start + Int(piece.count)])
-                guard fill(room, from: piece) else { return nil }
+                guard fill(room, from: piece, of: content) else { return nil }
             }
             return .written(count)
         }
@@ -99,19 +105,15 @@ final class ImageTree: ReaderAnswers {
 
     func killableThread(of number: Int32) -> Int32 { channel.thread(of: number) }
 
-    private func blob(of piece: FilePiece) -> Blob? {
-        blobs.indices.contains(piece.device - 1) ? blobs[piece.device - 1] : nil
-    }
-
-    private func fill(_ room: UnsafeMutableRawBufferPointer, from piece: FilePiece) -> Bool {
+    private func fill(_ room: UnsafeMutableRawBufferPointer, from piece: FilePiece, of content: TreeContent) -> Bool {
         if piece.device == 0 {
             let start = Int(piece.deviceOffset)
-            guard start + room.count <= tree.image.count else { return false }
-            room.copyBytes(from: tree.image[start..<start + room.count])
+            guard start + room.count <= content.tree.image.count else { return false }
+            room.copyBytes(from: content.tree.image[start..<start + room.count])
             return true
         }
         let count: Int? = tolerating("cannot read a blob") {
-            try blob(of: piece)?.data.readAll(into: room, at: piece.deviceOffset)
+            try content.blob(of: piece)?.data.readAll(into: room, at: piece.deviceOffset)
         }
         return count == room.count
     }

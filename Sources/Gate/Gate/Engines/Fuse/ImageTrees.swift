@@ -5,8 +5,7 @@ import LinuxSystem
 import ReadInterception
 import Synchronization
 
-/// The mounted images whose trees this process serves, since the kernel has no EROFS. One thread per image takes its
-/// requests.
+/// The file systems that this process serves, since the kernel has no EROFS. Each has its own threads.
 final class ImageTrees: ReaderLoop {
     private let router: ReadRouter
     private let slots: RequestSlots
@@ -15,8 +14,7 @@ final class ImageTrees: ReaderLoop {
 
     private struct Served {
         let tree: ImageTree
-        let mountPath: String
-        let thread: LoopThread
+        let threads: [LoopThread]
     }
     private struct Table {
         var served: [Int: Served] = [:]
@@ -27,101 +25,141 @@ final class ImageTrees: ReaderLoop {
     }
     private let table = Mutex(Table())
 
+    /// The threads of `LayerTrees`. They wait for the disk, so their number does not depend on the CPUs.
+    private static let sharedThreads: Int = 16
+
     init(router: ReadRouter, slots: RequestSlots, supervisor: SupervisorClient, log: GateLog) {
         (self.router, self.slots, self.supervisor, self.log) = (router, slots, supervisor, log)
     }
 
     // MARK: Mounts
 
+    /// Gives an image a file system of its own.
     func mount(_ image: StoredImage, tree: BootstrapTree, readAheadKiB: Int) throws(SystemError) {
-        let (requests, mount) = try ImageTree.make(source: image.sourcePath)
-        // It only names the image and its numbering. An open file would keep the image in use until systemd has closed
-        // its copy.
-        let file = try File(naming: image.sourcePath)
+        _ = try open(source: image.sourcePath, at: image.mountPath, readAheadKiB: readAheadKiB) {
+            new throws(SystemError) in try add(TreeContent(image, tree, slot: 0), of: image, to: new)
+        }
+    }
+
+    func open(
+        source: String, at target: String, readAheadKiB: Int, fill: (ImageTree) throws(SystemError) -> Void
+    ) throws(SystemError) -> ImageTree {
+        let (requests, mount) = try ImageTree.make(source: source)
         let number = table.withLock { table in
             table.last += 1
             return table.last
         }
-        let served = served(number, image, tree, requests: requests)
+        let tree = ImageTree(FuseChannel(requests, number: number, slots: slots))
         // The first request is answered before others get the descriptor. Refused, it would end the file system.
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
         defer { buffer.deallocate() }
-        _ = try served.tree.next(into: buffer)
-        table.withLock { $0.served[number] = served }
+        _ = try tree.next(into: buffer)
+        try fill(tree)
+        let served = register(tree)
         do throws(SystemError) {
-            if table.withLock({ $0.hasStarted }) { try start(number, served) }
+            if hasStarted { try start(number, served) }
             // The supervisor counts on the file system once it has the requests.
-            try supervisor.store(KeptName.treeBootstrap(number), file)
             try supervisor.store(KeptName.tree(number), requests)
-            try Mount.place(mount, at: image.mountPath)
+            try Mount.place(mount, at: target)
         } catch {
             forget(number)
             throw error
         }
         let mounts: [MountEntry]? = tolerating("cannot read the mount table") { try MountEntry.all() }
-        let device = mounts?.last { $0.mountPoint == image.mountPath }?.device ?? ""
+        let device = mounts?.last { $0.mountPoint == target }?.device ?? ""
         // With a read-only /sys, reads are slower but their bytes are right.
         tolerating("read-ahead not set", expecting: [EROFS]) {
             try File(path: "/sys/class/bdi/\(device)/read_ahead_kb", flags: O_WRONLY)
                 .writeAll(Array("\(readAheadKiB)\n".utf8), at: 0)
         }
+        return tree
     }
 
-    /// Takes over the file systems of an earlier process. One that cannot be served ends, so that its readers fail and do
+    func add(_ content: TreeContent, of image: StoredImage, to tree: ImageTree) throws(SystemError) {
+        // It only names the image and its numbering. An open file would keep the image in use until systemd has closed
+        // its copy.
+        try supervisor.store(Self.keptName(content, in: tree), try File(naming: image.sourcePath))
+        tree[content.slot] = content
+    }
+
+    func remove(_ content: TreeContent, from tree: ImageTree) {
+        tree[content.slot] = nil
+        drop(Self.keptName(content, in: tree))
+    }
+
+    private static func keptName(_ content: TreeContent, in tree: ImageTree) -> String {
+        let number = tree.channel.number
+        return content.slot == 0 ? KeptName.treeBootstrap(number) : "\(KeptName.tree(number)).\(content.slot)"
+    }
+
+    /// Takes over the file systems of an earlier process. What cannot be served ends, so that its readers fail and do
     /// not wait.
     func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords) {
-        let numbers = kept.keys.compactMap { KeptName.number(ofTree: $0) }
-        table.withLock { $0.last = max($0.last, numbers.max() ?? 0) }
-        for name in kept.keys where KeptName.isTree(name) && KeptName.number(ofTree: name) == nil {
-            // A predecessor ended in the middle of a mount, or of an end.
-            if !numbers.contains(where: { KeptName.treeBootstrap($0) == name }) { drop(name) }
-        }
-        for number in numbers {
-            do {
-                let name = KeptName.tree(number)
-                guard let requests = kept[name], let bootstrap = kept[KeptName.treeBootstrap(number)],
-                    let digest = Digest(hex: try bootstrap.path().split(separator: "/").dropLast().last ?? "")
-                else { throw SystemError(ENOENT, "find the image", name) }
-                if FuseChannel.hasEnded(requests) {
-                    for name in [name, KeptName.treeBootstrap(number)] { drop(name) }
-                    continue
-                }
-                var image = try blobs.load(digest)
-                image.isSpread = SpreadFile.isNamed(by: try bootstrap.path())
-                try records.withBootstrap(of: image) { bytes throws(StoreError) in
-                    do throws(SystemError) {
-                        let served = served(number, image, try image.tree(of: Array(bytes)), requests: requests)
-                        table.withLock { $0.served[number] = served }
-                    } catch { throw StoreError(error, "serve \(digest)") }
-                }
-            } catch {
-                log.log(.error, "a mounted image cannot be served: its reads fail", ["error": "\(error)"])
-                for name in [KeptName.tree(number), KeptName.treeBootstrap(number)] { drop(name) }
+        let names = kept.keys.filter(KeptName.isTree).sorted()
+        var needed: Set<String> = []
+        for (name, requests) in kept {
+            guard let number = KeptName.number(ofTree: name) else { continue }
+            table.withLock { $0.last = max($0.last, number) }
+            if FuseChannel.hasEnded(requests) { continue }
+            let tree = ImageTree(FuseChannel(requests, number: number, slots: slots))
+            let prefix = name + "."
+            for part in names where part.hasPrefix(prefix) {
+                let slot = UInt64(part.dropFirst(prefix.count)) ?? 0
+                do {
+                    let path = try kept[part]?.path() ?? ""
+                    tree[slot] = try Self.content(at: path, slot: slot, blobs: blobs, records: records)
+                    needed.formUnion([name, part])
+                } catch { log.log(.error, "a mounted image cannot be served: its reads fail", ["error": "\(error)"]) }
             }
+            if needed.contains(name) { _ = register(tree) }
         }
+        // A predecessor may also have ended in the middle of a mount, or of an end.
+        for name in names where !needed.contains(name) { drop(name) }
     }
 
-    private func served(_ number: Int, _ image: StoredImage, _ tree: BootstrapTree, requests: File) -> Served {
-        Served(
-            tree: ImageTree(
-                image.digest, tree, blobs: image.blobs.map { .init(inode: $0.inode.inode, data: $0.reader) },
-                channel: FuseChannel(requests, number: number, slots: slots), isSpread: image.isSpread),
-            mountPath: image.mountPath, thread: LoopThread("tree-\(number)"))
+    private static func content(
+        at path: String, slot: UInt64, blobs: BlobTable, records: ImageRecords
+    ) throws -> TreeContent {
+        guard let digest = Digest(hex: path.split(separator: "/").dropLast().last ?? "") else {
+            throw SystemError(ENOENT, "find the image", path)
+        }
+        var image = try blobs.load(digest)
+        image.isSpread = SpreadFile.isNamed(by: path)
+        var bytes: [UInt8] = []
+        try records.withBootstrap(of: image) { bytes = Array($0) }
+        return TreeContent(image, try image.tree(of: bytes), slot: slot)
+    }
+
+    private func register(_ tree: ImageTree) -> Served {
+        let (number, count) = (tree.channel.number, tree[0] == nil ? Self.sharedThreads : 1)
+        let served = Served(tree: tree, threads: (0..<count).map { _ in LoopThread("tree-\(number)") })
+        table.withLock { $0.served[number] = served }
+        return served
     }
 
     var isEmpty: Bool { table.withLock { $0.served.isEmpty } }
+    var hasStarted: Bool { table.withLock { $0.hasStarted } }
 
-    func serves(_ image: Digest) -> Bool { table.withLock { $0.served.values.contains { $0.tree.image == image } } }
+    /// The file system of `LayerTrees`, if it lives.
+    var shared: ImageTree? {
+        table.withLock { $0.served.values.first { $0.tree[0] == nil && !$0.tree.channel.hasEnded }?.tree }
+    }
+
+    func serves(_ image: Digest) -> Bool { table.withLock { $0.served.values.contains { $0.tree.has(image) } } }
 
     /// Whether the kernel has a file system of the image. The kernel is asked, since its thread notices an end later.
     func isAlive(_ image: Digest) -> Bool {
-        table.withLock { $0.served.values.contains { $0.tree.image == image && !$0.tree.channel.hasEnded } }
+        table.withLock { $0.served.values.contains { $0.tree.has(image) && !$0.tree.channel.hasEnded } }
     }
 
-    private func forget(_ number: Int) {
-        guard let served = table.withLock({ $0.served.removeValue(forKey: number) }) else { return }
-        _ = served.thread.stop()
-        for name in [KeptName.tree(number), KeptName.treeBootstrap(number)] { drop(name) }
+    /// Returns the images that the file system had.
+    @discardableResult
+    func forget(_ number: Int) -> [TreeContent] {
+        guard let served = table.withLock({ $0.served.removeValue(forKey: number) }) else { return [] }
+        for thread in served.threads { _ = thread.stop() }
+        let contents = served.tree.contents
+        for name in [KeptName.tree(number)] + contents.map({ Self.keptName($0, in: served.tree) }) { drop(name) }
+        return contents
     }
 
     private func drop(_ name: String) {
@@ -141,24 +179,29 @@ final class ImageTrees: ReaderLoop {
     }
 
     private func start(_ number: Int, _ served: Served) throws(SystemError) {
-        let (tree, mountPath) = (served.tree, served.mountPath)
-        try served.thread.start(bufferSize: FuseChannel.bufferSize) { [self] buffer in
-            do throws(SystemError) {
-                if let read = try tree.next(into: buffer) { router.settle(read, of: tree) }
-            } catch  where AbortedConnection.isEnd(error) {
-                // The last mount and the last open file are gone, or the connection was aborted under them.
-                forget(number)
-                // After an ordinary unmount, a plain directory is there or nothing, and the mount table need not be read.
-                if !Mount.isMountPoint(mountPath), Self.isPlainOrGone(mountPath) { return }
-                let isMounted = tolerating("cannot read the mount table") { try MountEntry.all() }?.contains {
-                    $0.mountPoint == mountPath && $0.type == MountEntry.treeType
+        for thread in served.threads {
+            try thread.start(bufferSize: FuseChannel.bufferSize) { [self, tree = served.tree] buffer in
+                do throws(SystemError) {
+                    if let read = try tree.next(into: buffer) { router.settle(read, of: tree) }
+                } catch  where AbortedConnection.isEnd(error) {
+                    // The last mount and the last open file are gone, or the connection was aborted under them.
+                    if forget(number).contains(where: hasDeadMount) { AbortedConnection.replaceWorker(log: log) }
+                } catch {
+                    router.counters.add(.denied)
+                    let image = tree[0].map { "\($0.image)" } ?? "layers"
+                    log.log(.error, "a request for a file failed", ["image": image, "error": "\(error)"])
                 }
-                if isMounted == true, !serves(tree.image) { AbortedConnection.replaceWorker(log: log) }
-            } catch {
-                router.counters.add(.denied)
-                log.log(.error, "a request for a file failed", ["image": "\(tree.image)", "error": "\(error)"])
             }
         }
+    }
+
+    private func hasDeadMount(_ content: TreeContent) -> Bool {
+        // After an ordinary unmount, a plain directory is there or nothing, and the mount table need not be read.
+        if !Mount.isMountPoint(content.mountPath), Self.isPlainOrGone(content.mountPath) { return false }
+        let isMounted = tolerating("cannot read the mount table") { try MountEntry.all() }?.contains {
+            $0.mountPoint == content.mountPath && $0.type == MountEntry.treeType
+        }
+        return isMounted == true && !serves(content.image)
     }
 
     private static func isPlainOrGone(_ path: String) -> Bool {
@@ -166,7 +209,7 @@ final class ImageTrees: ReaderLoop {
         return true
     }
 
-    func stop() -> Bool { table.withLock { $0.served.values.reduce(true) { $1.thread.stop() && $0 } } }
+    func stop() -> Bool { table.withLock { $0.served.values.flatMap(\.threads).reduce(true) { $1.stop() && $0 } } }
 
     func takeOver(_ leftovers: JournalLeftovers) {
         let numbers = leftovers.pending.map(\.shard)
