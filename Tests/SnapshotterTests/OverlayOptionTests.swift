@@ -8,6 +8,7 @@ import Testing
 struct OverlayOptionTests {
     private let rig: Rig
     private let top: String
+    private let forBuildKit = "xino=on,upperdir=/v/upper,workdir=/v/work"
 
     init() async throws {
         rig = try Rig()
@@ -21,12 +22,12 @@ struct OverlayOptionTests {
         return "X"
     }
 
-    @Test("containers and BuildKit's steps have one lower directory per layer, and only xino")
+    @Test("containers and BuildKit's steps have one lower directory per layer, and xino")
     func active() async throws {
-        for (id, key) in [(3, "c"), (4, "moby/9/x3k1v0q8w7e6r5t4y3u2i1o0p")] {
+        for (id, key, xino) in [(3, "c", "xino=on"), (4, "moby/9/x3k1v0q8w7e6r5t4y3u2i1o0p", forBuildKit)] {
             #expect(
                 try await rig.service.prepare(key, parent: top, labels: [:]).map(\.options) == [
-                    ["index=off", "xino=on", "workdir=/s/\(id)/work", "upperdir=/s/\(id)/fs", "lowerdir=/l/2:/l/1"]
+                    ["index=off", xino, "workdir=/s/\(id)/work", "upperdir=/s/\(id)/fs", "lowerdir=/l/2:/l/1"]
                 ])
         }
     }
@@ -45,7 +46,7 @@ struct OverlayOptionTests {
         let base = try #require(try await rig.service.stat(top).parent)
         for (parent, lowers) in [(base, "/l/1"), (top, "/l/2:/l/1"), (try await commit(), "/s/3/fs:/l/2:/l/1")] {
             let view = try await rig.service.view("moby/9/\(parent)-view", parent: parent, labels: [:])
-            #expect(view.map(\.options) == [["index=off", "lowerdir=\(lowers):/v/e,xino=on"]])
+            #expect(view.map(\.options) == [["index=off", "lowerdir=\(lowers):/v/empty,\(forBuildKit)"]])
         }
     }
 

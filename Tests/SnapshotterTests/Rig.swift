@@ -126,7 +126,7 @@ final class ScriptedHost: SnapshotHost {
         guard layers.count == ids.count else { throw SnapshotError(.notFound, "a layer is missing") }
         return try attempt { $0.stranded.isDisjoint(with: layers.map(\.manifest)) }
     }
-    let emptyDirectory = "/v/e"
+    let viewsDirectory = "/v"
     func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool {
         try attempt { state in
             state.migrations.append((stack.lowers, mayWait))

@@ -36,8 +36,8 @@ package protocol SnapshotHost: PullHost {
 
     // MARK: Overlays
 
-    /// An empty directory.
-    var emptyDirectory: String { get }
+    /// It has the empty directories `empty` and `upper`, and `work`, which makes an overlay read-only.
+    var viewsDirectory: String { get }
     /// Migrates the directories of a stack whose layers are mounted. Without `mayWait` it takes a few seconds at most.
     /// - Returns: whether its overlay still needs `metacopy`.
     func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool

@@ -114,7 +114,7 @@ struct SnapshotNode: SnapshotHost {
 
     // MARK: - Overlays
 
-    var emptyDirectory: String { "\(stateDirectory)/gate/views/empty" }
+    var viewsDirectory: String { "\(stateDirectory)/gate/views" }
 
     func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool {
         let answer = try await ask(.migrateSnapshots(stack, mayWait: mayWait), within: Self.slowCall)

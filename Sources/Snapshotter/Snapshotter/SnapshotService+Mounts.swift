@@ -30,8 +30,8 @@ extension SnapshotService {
         let below = GateProtocol.Stack(lowers: stack.records.map(\.id), image: native?.manifest)
         let isAboveMounts: Bool = native != nil || !stack.layers.isEmpty
         let hasUnpacked: Bool = stack.layers.count < stack.records.count
-        let isForBuildKit: Bool =
-            isAboveMounts && namespace == nil && record.kind == .view && SnapshotClient(of: record) == .buildKit
+        let isOfBuildKit = isAboveMounts && namespace == nil && SnapshotClient(of: record) == .buildKit
+        let isForBuildKit = isOfBuildKit && record.kind == .view
         // Unpacked layers keep their inode numbers only on the file system of an upper directory.
         let hasUpper: Bool =
             record.kind == .active || namespace != nil || (isAboveMounts && hasUnpacked && !isForBuildKit)
@@ -46,6 +46,9 @@ extension SnapshotService {
         }
         // docs/internals/kernel.md, law 33.
         var options: [String] = isAboveMounts ? ["xino=on"] : []
+        // BuildKit makes an overlay read-only by removing the options that begin with "upperdir=" and "workdir=". These
+        // remain, and allow no writes. Otherwise the snapshot's own come later, and replace them (law 36).
+        if isOfBuildKit { options[0] += ",upperdir=\(host.viewsDirectory)/upper,workdir=\(host.viewsDirectory)/work" }
         if isAboveMounts, hasUnpacked || (record.kind == .active && !isNew) {
             let ids = Array(
                 ((record.kind == .active ? [record.id] : []) + below.lowers).suffix(SnapshotLedger.maxDepth))
@@ -54,7 +57,9 @@ extension SnapshotService {
                 options.append("metacopy=on")
             }
         }
-        if isForBuildKit { return [.forBuildKit(lowers: lowers, above: host.emptyDirectory, options: options)] }
+        if isForBuildKit {
+            return [.forBuildKit(lowers: lowers, above: host.viewsDirectory + "/empty", options: options)]
+        }
         if let namespace, isAboveMounts {
             // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes a
             // mount point itself for the parent of "mount point/.".

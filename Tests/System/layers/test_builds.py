@@ -53,6 +53,20 @@ def test_build(scene, has_link):
     assert our_layers == their_layers
 
 
+def test_numbers_in_a_mounted_stage(scene):
+    """awk's numbers are doubles. BuildKit mounts the stage's active snapshot, or a view once another step builds on it."""
+    base = scene.image(docker.shell_layer(), is_indexed=True).reference
+    check = """RUN --mount=from=first,target=/mnt ! touch /mnt/written && \\
+    stat -c %i /mnt/opt/* | awk '{ printf "%.0f\\n", $1 }' | sort -u | wc -l >>/tmp/counts"""
+    steps = f"FROM {base} AS first\nRUN cd /opt && touch $(seq 50)\nFROM {base} AS second\n{check}\n"
+    steps += f"FROM first\nCOPY --from=second /tmp/counts /tmp/\n{check}\n"
+    with Host(scene.disk / "builder-numbers", scene.registry) as host, docker.on_chunkd(host) as daemon:
+        daemon("pull", "--quiet", base)
+        daemon.build("built", steps)
+        counts = daemon.run("built", "cat /tmp/counts").split()
+        assert counts == ["50", "50"], counts
+
+
 def test_base_is_not_read(scene):
     """A comparison of whole trees would inspect the files of the base."""
     count = 10

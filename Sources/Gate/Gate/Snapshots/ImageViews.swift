@@ -39,12 +39,21 @@ final class ImageViews: Sendable {
         root = store.directory.views
     }
 
-    /// Removes the views of an earlier process, and makes the empty lower directory of BuildKit's views.
+    /// Removes the views of an earlier process, and makes the empty directories of BuildKit's overlays.
     func load() {
         detachAll()
         tolerating("cannot create the directory of views") {
-            // A program that takes the option for a part of the path finds an empty directory too.
-            for name in ["", "/empty", "/empty,xino=on"] { try Directory.create(root + name, mode: 0o700) }
+            // overlayfs cannot clear such a work directory, and mounts read-only (docs/internals/kernel.md, law 36). A
+            // program that takes the options for a part of the path finds an empty directory too.
+            for path in ["work/work/a/b/c", "empty", "empty,xino=on,upperdir=\(root)/upper,workdir=\(root)/work"] {
+                var parent = root
+                for name in ("/" + path).split(separator: "/", omittingEmptySubsequences: false) {
+                    parent += "/" + name
+                    try Directory.create(parent, mode: 0o700)
+                }
+            }
+            // It comes last, since no overlay may ever write to it.
+            try Directory.create(root + "/upper", mode: 0o755)
         }
     }
 
