@@ -67,6 +67,30 @@ struct InodeNumberTests {
         #expect(reader.wait(atMost: .zero) == 0, "\(reader.log)")
     }
 
+    @Test func aCopyKeepsItsNumber() async throws {
+        let answer = try await node.prepare("container", parent: layer)
+        let root = try mount(answer)
+        defer { try? Mount.unmount(root) }
+        let number = try FileIdentity(path: root + "/pipe").inode
+        try Command.run("ln", root + "/pipe", root + "/link")
+        // This makes the kernel forget the files.
+        for path in [root, directory + "/mnt"] {
+            try #require(Glibc.mount(nil, path, nil, UInt(MS_REMOUNT | MS_RDONLY), nil) == 0)
+        }
+        #expect(try ["/pipe", "/link"].map { try FileIdentity(path: root + $0).inode } == [number, number])
+    }
+
+    @Test func buildKitsReadOnlyMountHasAnUpperDirectory() async throws {
+        var answer = try await node.prepare(String(repeating: "b", count: 25), parent: layer)
+        answer.options.removeAll { $0.hasPrefix("upperdir=") || $0.hasPrefix("workdir=") }
+        // With one lower directory and no upper one, this would fail.
+        let root = try mount(answer)
+        defer { try? Mount.unmount(root) }
+        #expect(Directory.exists(root + "/d/one"))
+        let failure = #expect(throws: SystemError.self) { try Directory.create(root + "/new", mode: 0o700) }
+        #expect(failure?.errno == EROFS)
+    }
+
     @Test func aDamagedSpreadFileIsWrittenAgain() async throws {
         let path = directory + "/spread.erofs"
         let right = try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)

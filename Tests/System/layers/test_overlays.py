@@ -1,6 +1,7 @@
 """A container's overlay behaves as on unpacked layers, for its programs and for the tools that read its directories."""
 
 import contextlib
+import errno
 import io
 import mmap
 import os
@@ -20,7 +21,6 @@ from .scene import served, user_namespaces
 DEEP = "/".join(["n" * 100] * 4)
 NAMES = ["d/mode", "d/owner", "d/moved", "d/linked", "d/written", "d/gone", "d/kept", "tree/sub/file", "tree/sub/gone",
          f"{DEEP}/moved", f"{DEEP}/linked"]
-IS_TREE = os.environ.get("CHUNKD_ENGINE") == "tree"
 BUILDKIT_OPTIONS = {"index", "lowerdir", "redirect_dir"}
 
 
@@ -50,19 +50,11 @@ def change(root):
     os.unlink(root / "tree/sub/gone")
     # overlayfs refuses to rename a lower directory, so this copies it.
     shutil.move(root / "tree", root / "d/tree")
-    if IS_TREE:
-        # `tree-numbers` in docs/use/limits.md. This makes the kernel forget the overlay's files.
-        rig.run("mount", "--options-mode=ignore", "-o", "remount", root)
 
 
 def without_new_numbers(found):
     """overlayfs lists a copied-up file with the number of its copy once that is in a lower directory."""
     return {path: entry | {"inode is as listed": None} for path, entry in found.items()}
-
-
-def without_doubles(found):
-    """For a read-only mount of BuildKit: `build-numbers` in docs/use/limits.md."""
-    return {path: entry | {"inode is distinct as a double": None} for path, entry in found.items()}
 
 
 @contextlib.contextmanager
@@ -108,7 +100,6 @@ def test_commits(scene, host):
         if client == "BuildKit":
             # These are the options with which it finds a step's changes in the first lower directory.
             assert found.type == "overlay" and {option.partition("=")[0] for option in found.options} <= BUILDKIT_OPTIONS
-            seen[-1] = without_doubles(seen[-1])
         containerd.snapshots("Remove", "KeyRequest", key=name)
         return seen, layer
 
@@ -174,10 +165,9 @@ def numbers(root):
 
 
 def test_stable_numbers(scene, host):
-    """They survive a copy-up, the kernel's forgetting of the files, a new worker and a reboot."""
-    image = pull(scene, host)
+    """They survive a copy-up, the kernel's forgetting of the files, a new worker and a reboot. A new link has its file's."""
+    image = pull(scene, host, Layer.of_files({"top": b"1"}))
     host.await_complete(image)
-    copied = Path("d/mode")
 
     def current():
         response = host.containerd.retry(lambda: host.containerd.snapshots("Mounts", "KeyRequest", key="stable"))
@@ -187,17 +177,53 @@ def test_stable_numbers(scene, host):
     with host.containerd.snapshot(image.chains[-1], "stable") as found:
         with host.containerd.mounted(found, True) as root:
             expected = numbers(root)
-            (root / copied).chmod(0o600)
+            for name in ("d/mode", "base"):
+                (root / name).chmod(0o600)
+            for name, link in (("d/linked", "link-1"), ("top", "link-2")):
+                os.link(root / name, root / link)
+                expected[Path(link)] = expected[Path(name)]
             assert numbers(root) == expected
-        if IS_TREE:
-            # `tree-numbers` in docs/use/limits.md.
-            expected[copied] = (upper_directory(found) / copied).stat().st_ino
         assert current() == expected
         host.replace_worker()
         assert current() == expected
         host.power_off()
         host.power_on()
         assert current() == expected
+
+
+def test_layer_outlives_its_snapshot(scene, host):
+    """Only an open file still uses it, on an overlay that is in no mount table."""
+    image = pull(scene, host)
+    host.await_complete(image)
+    with host.containerd.snapshot(image.chains[-1]) as found, host.containerd.mounted(found) as root:
+        expected = (root / "d/kept").stat().st_size
+        directory = os.open(root / "d", os.O_DIRECTORY)
+        rig.run("umount", "--lazy", root)
+    try:
+        host.containerd.remove_all()
+        assert host.stored() and len(Path(f"/proc/self/fd/{directory}/kept").read_bytes()) == expected
+    finally:
+        os.close(directory)
+    rig.until(cri.TIMEOUT, "the layers are removed", lambda: not host.stored() + host.mounts())
+
+
+@pytest.mark.healthy
+def test_read_only_mount_of_a_step(scene, host):
+    """For `RUN --mount=from=STAGE`, BuildKit turns the upper directory of the stage's last step into a lower one."""
+    with host.containerd.snapshot(pull(scene, host).chains[-1], key_of("BuildKit", scene)) as found:
+        with mounted_by("BuildKit", host.containerd, found, True) as root:
+            for number in range(50):
+                (root / f"d/new-{number}").write_bytes(b"%d" % number)
+            expected = listing(root / "d")
+        lowers = ":".join([str(upper_directory(found)), *cri.lower_directories(found)])
+        others = [option for option in found.options if not option.startswith(("upperdir=", "workdir=", "lowerdir="))]
+        found.options[:] = [*others, f"lowerdir={lowers}"]
+        # It does not ask for a read-only mount.
+        with host.containerd.mounted(found, True) as root, host.containerd.mounted(found, True) as second:
+            require_same(listing(root / "d"), expected)
+            for place in (root, second):
+                with pytest.raises(OSError, match=os.strerror(errno.EROFS)):
+                    (place / "written").touch()
 
 
 @pytest.mark.healthy
