@@ -35,6 +35,30 @@ import Testing
         #expect(history.all?.map(\.seconds) == [1])
     }
 
+    @Test func aSlowSourceProlongsThePull() {
+        history.begin("r/a:1", image, now: start)
+        history.finish("r/a:1", image, as: .lazy, reason: nil, now: start + .seconds(1))
+        // It is canceled after four seconds, and repeated.
+        for seconds in [2, 3, 4, 20] { history.noteDelay(of: image, isOver: false, now: start + .seconds(seconds)) }
+        #expect(history.all?.first?.isUnfinished == true)
+        for seconds in [21, 90] { history.noteDelay(of: image, isOver: true, now: start + .seconds(seconds)) }
+        let pull: RecentPull? = history.all?.first
+        #expect(pull?.seconds == 21 && pull?.delaySeconds == 3 && pull?.isUnfinished == nil)
+    }
+
+    @Test func theWaitOfReadsCountsWhileItLasts() {
+        history.begin("r/a:1", image, now: start)
+        history.finish("r/a:1", image, as: .lazy, reason: nil, now: start)
+        #expect(history.all?.first?.readWaitSeconds == nil)
+        history.noteReaders(of: image, areWaiting: true, now: start + .seconds(1))
+        history.noteReaders(of: image, areWaiting: true, servedBy: .peers, now: start + .seconds(2))
+        history.noteReaders(of: image, areWaiting: false, servedBy: .origin, now: start + .seconds(9))
+        history.noteReaders(of: other, areWaiting: true, now: start + .seconds(10))
+        history.noteReaders(of: image, areWaiting: true, now: start + .seconds(20))
+        let pull: RecentPull? = history.all(now: start + .seconds(22))?.first
+        #expect(pull?.readWaitSeconds == 10 && pull?.readWaitSource == "origin")
+    }
+
     @Test func theMirrorContinuesAPullThatWasLeftToContainerd() {
         history.begin("r/a:1", image, now: start)
         history.finish("r/a:1", image, as: .containerd, reason: "excluded", now: start)

@@ -73,7 +73,7 @@ import Testing
                 "health: healthy; a registry is DOWN", "registry down: r: it is silent (3 failures, the last 2 s ago)",
             ]))
         #expect(lines.contains { $0.hasPrefix("hint: if it is up") && $0.hasSuffix("chunkctl doctor") }, "\(text)")
-        #expect(lines.contains { $0.hasPrefix("r/a:1 1970") && $0.hasSuffix(" in full 2.5 s 75%") }, "\(text)")
+        #expect(lines.contains { $0.hasPrefix("r/a:1 1970") && $0.hasSuffix(" in full 2.5 s 75% -") }, "\(text)")
         #expect(lines.contains("registry 2 KiB - - -") && lines.contains("scrub: has not run yet"), "\(text)")
         for word in ["circuit", "never needed"] { #expect(!text.contains(word)) }
         var cluster = ClusterReply(node: "a")
@@ -97,11 +97,30 @@ import Testing
         reply.recentPull = pull
         #expect(
             words(ExplainText.text(reply, hasDetails: false)) == [
-                "r/a:1 was pulled partly in full (1 of 2 new layers), and was ready after 2.5 s.",
+                "r/a:1 was pulled partly in full (1 of 2 new layers) in 2.5 s.",
                 "Peers supplied 75% of the 4 MiB downloaded so far.", "LAYER PULLED CACHED WHY",
                 "\(layers[0].short) earlier 100%", "\(layers[1].short) lazily 25%",
                 "\(layers[2].short) in full 100% it had no lazy index",
             ])
+    }
+
+    @Test func explainAndStatShowWhatThePullAndTheReadsHaveWaitedFor() {
+        var slow: RecentPull = pull
+        (slow.method, slow.seconds, slow.delaySeconds) = (.lazy, 31, 30)
+        (slow.readWaitSeconds, slow.readWaitSource) = (18, "origin")
+        var reply = ExplainReply(subject: "r/a:1", kind: "image", blobs: [])
+        reply.recentPull = slow
+        #expect(
+            words(ExplainText.text(reply, hasDetails: false)).starts(with: [
+                "r/a:1 was pulled lazily in 31 s.",
+                "The pull spent 30 s on data for the start, because its source was slow.",
+                "Reads have since waited 18 s for the registry.",
+            ]))
+        reply.recentPull?.isUnfinished = true
+        #expect(!ExplainText.text(reply, hasDetails: false).contains("was pulled"))
+        var stat = StatReply()
+        stat.recentPulls = [slow]
+        #expect(words(StatText.text(stat)).contains { $0.hasSuffix(" lazily 31 s 75% 18 s for the registry") })
     }
 
     @Test func checksOfContainerdNameTheFileThatTheyRead() {

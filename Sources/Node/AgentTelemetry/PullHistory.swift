@@ -11,6 +11,21 @@ package final class PullHistory: Sendable {
         var lastActivity: ContinuousClock.Instant
         /// Whether the snapshotter is still working on it. Its method is not known until then.
         var isRunning: Bool
+        /// When the pull was last told to wait for a slow source.
+        var delayedAt: ContinuousClock.Instant?
+        /// Set while reads wait. The time before it is in `readWaits`.
+        var readersSince: ContinuousClock.Instant?
+        var readWaits: [RecentPull.Supplier?: Duration] = [:]
+
+        func isMount(of manifest: Digest) -> Bool { pull.manifestDigest == manifest && !pull.isByContainerd }
+
+        func report(now: ContinuousClock.Instant) -> RecentPull {
+            var pull: RecentPull = pull
+            let waited: Duration = readWaits.values.reduce(readersSince.map { now - $0 } ?? .zero, +)
+            if waited > .zero { pull.readWaitSeconds = waited / .seconds(1) }
+            pull.readWaitSource = readWaits.filter { $0.key != nil }.max { $0.value < $1.value }?.key?.rawValue
+            return pull
+        }
     }
 
     static let capacity: Int = 64
@@ -18,13 +33,19 @@ package final class PullHistory: Sendable {
     /// pull after at most five minutes.
     private static let snapshotterPause: Duration = .seconds(330)
     private static let mirrorPause: Duration = .seconds(60)
+    /// chunksnap repeats its request sooner than this while a pull waits.
+    private static let delayPause: Duration = .seconds(5)
 
     /// The oldest first.
     private let entries: Mutex<[Entry]> = Mutex([])
 
     /// The pulls whose method is known, the newest first; nil if there are none.
-    package var all: [RecentPull]? {
-        let pulls: [RecentPull] = entries.withLock { $0.reversed().filter { !$0.isRunning }.map(\.pull) }
+    package var all: [RecentPull]? { all(now: .now) }
+
+    func all(now: ContinuousClock.Instant) -> [RecentPull]? {
+        let pulls: [RecentPull] = entries.withLock {
+            $0.reversed().filter { !$0.isRunning }.map { $0.report(now: now) }
+        }
         return pulls.isEmpty ? nil : pulls
     }
 
@@ -42,7 +63,7 @@ package final class PullHistory: Sendable {
         }
     }
 
-    /// Notes that the image is ready, or was left to containerd.
+    /// Notes that the image is mounted, or was left to containerd.
     package func finish(
         _ reference: String, _ manifest: Digest, as method: RecentPull.Method, reason: String?,
         now: ContinuousClock.Instant = .now
@@ -52,6 +73,40 @@ package final class PullHistory: Sendable {
             (entries[index].pull.method, entries[index].pull.reason) = (method, reason)
             (entries[index].isRunning, entries[index].lastActivity) = (false, now)
             if method != .containerd { entries[index].pull.seconds = (now - entries[index].began) / .seconds(1) }
+        }
+    }
+
+    /// Notes that the image's pull has to wait for a slow source, or no longer.
+    package func noteDelay(of manifest: Digest, isOver: Bool, now: ContinuousClock.Instant = .now) {
+        entries.withLock { entries in
+            guard let index = entries.lastIndex(where: { $0.isMount(of: manifest) }),
+                !isOver || entries[index].delayedAt != nil
+            else { return }
+            var entry: Entry = entries[index]
+            if let last = entry.delayedAt, now - last < Self.delayPause {
+                entry.pull.delaySeconds = (entry.pull.delaySeconds ?? 0) + (now - last) / .seconds(1)
+            }
+            (entry.delayedAt, entry.pull.isUnfinished) = isOver ? (nil, nil) : (now, true)
+            entry.pull.seconds = (now - entry.began) / .seconds(1)
+            entries[index] = entry
+        }
+    }
+
+    /// Notes that the first read of the image begins to wait, or that one has got its chunk or an error.
+    package func noteReaders(
+        of manifest: Digest, areWaiting: Bool, servedBy supplier: RecentPull.Supplier? = nil,
+        now: ContinuousClock.Instant = .now
+    ) {
+        entries.withLock { entries in
+            var isLatest: Bool = true
+            // A wait may have begun before the latest pull.
+            for index in entries.indices.reversed() where entries[index].isMount(of: manifest) {
+                if let since = entries[index].readersSince {
+                    entries[index].readWaits[supplier, default: .zero] += now - since
+                }
+                entries[index].readersSince = areWaiting && isLatest ? now : nil
+                isLatest = false
+            }
         }
     }
 

@@ -13,9 +13,9 @@ package enum HandoverReason: String, CaseIterable, Sendable {
 /// A pull of an image by containerd, in which chunkd took part.
 package struct RecentPull: Codable, Equatable, Sendable {
     package enum Method: String, Codable, CaseIterable, Sendable {
-        /// The image was ready before its file data was downloaded.
+        /// The pull ended before the image's file data was downloaded.
         case lazy
-        /// chunkd downloaded at least one layer before the image was ready.
+        /// chunkd downloaded at least one layer before the pull ended.
         case full
         /// The snapshotter left the image to containerd.
         case containerd
@@ -29,6 +29,12 @@ package struct RecentPull: Codable, Equatable, Sendable {
         }
     }
 
+    package enum Supplier: String, Codable, CaseIterable, Sendable {
+        /// A registry or a bucket, also through a peer.
+        case origin
+        case peers
+    }
+
     /// The mirror sees no tags, so its pulls have only the repository.
     package var reference: String
     package var manifestDigest: Digest
@@ -38,13 +44,21 @@ package struct RecentPull: Codable, Equatable, Sendable {
     package var reason: String?
     /// When containerd first asked for the image.
     package var unixSeconds: Double
-    /// Time until the image was ready for containers. For `containerd` and `mirror`, time until the mirror had the last
+    /// Time until the pull could return. For `containerd` and `mirror`, time until the mirror had the last
     /// byte; nil if the mirror downloaded nothing.
     package var seconds: Double?
     /// Bytes of the image that have come from peers so far, including those after the pull. Chunks count uncompressed.
     package var peerBytes: UInt64 = 0
     /// The same from registries and buckets, as transferred.
     package var originBytes: UInt64 = 0
+    /// The part of `seconds` in which the pull waited for data that the start would need; nil if it did not.
+    package var delaySeconds: Double?
+    /// True while the pull waits for that, and if it was canceled or failed meanwhile.
+    package var isUnfinished: Bool?
+    /// Time since the pull in which at least one read of the image was waiting for data; nil if none was.
+    package var readWaitSeconds: Double?
+    /// Where the data came from for most of that time: `origin` or `peers`. Nil while none has come.
+    package var readWaitSource: String?
 
     package init(reference: String, manifestDigest: Digest, method: Method, unixSeconds: Double) {
         (self.reference, self.manifestDigest) = (reference, manifestDigest)

@@ -45,12 +45,21 @@ import Testing
         return PullQuery.answer(query[...], from: pulls, pod: Self.agent, unixSeconds: 1000).status
     }
 
-    @Test func aPodGetsAnEventFromTheAgentOfItsOwnNode() async throws {
+    /// - Parameter waits: what the agent reports of the image's reads at each question, in seconds.
+    @Test(arguments: [([0], nil), ([2, 4], nil), ([0, 0, 9, 18], "waited 18 s")] as [([Double], String?)])
+    func aPodGetsAnEventFromTheAgentOfItsOwnNode(waits: [Double], warning: String?) async throws {
+        let questions = Mutex(0)
         let cluster = FakeCluster()
         let api = try await FakeAPIServer(cluster: cluster)
         let page: TelemetryServer.Page = { query in
-            let pulls: [RecentPull] = [try? Self.pull()].compactMap(\.self)
-            return PullQuery.answer(query, from: pulls, pod: Self.agent, unixSeconds: 990)
+            questions.withLock { number in
+                var pull: RecentPull? = try? Self.pull()
+                pull?.readWaitSeconds = waits[min(number, waits.count - 1)]
+                pull?.readWaitSource = "origin"
+                let answer = PullQuery.answer(query, from: [pull].compactMap(\.self), pod: Self.agent, unixSeconds: 990)
+                if answer.status == 200 { number += 1 }
+                return answer
+            }
         }
         let agent = try await TelemetryServer.start(
             host: "127.0.0.1", port: 0, group: MultiThreadedEventLoopGroup.singleton, registry: MetricsRegistry(),
@@ -76,9 +85,16 @@ import Testing
         cluster.set("\(KubeletEvent.path)/3", #"{"metadata":{}}"#)
         cluster.set("\(KubeletEvent.path)/4", Self.event())
         let outcomes: MetricFamily<Counter> = controller.metrics.podEvents
-        try #require(await eventually { outcomes["created"].value == 1 && outcomes["unknown"].value == 2 })
+        let count: Int = warning == nil ? 1 : 2
+        try #require(await eventually { outcomes["created"].value == count && outcomes["unknown"].value == 2 })
+        try #require(await eventually { questions.withLock { $0 } >= 5 })
+        if let warning {
+            for part in ["uid-web", "Warning", "ChunkdSlowReads", "\(warning) for data from the registry"] {
+                #expect(cluster.writes.last?.contains(part) == true, "\(cluster.writes)")
+            }
+        }
         let write: String = try #require(cluster.writes.first)
-        #expect(cluster.writes.count == 1 && write.hasPrefix("POST /api/v1/namespaces/team/events "))
+        #expect(cluster.writes.count == count && write.hasPrefix("POST /api/v1/namespaces/team/events "))
         for part in ["uid-web", "spec.containers{app}", "ChunkdPulledInFull", "no lazy index", "75% of the 40 MiB"] {
             #expect(write.contains(part), "\(write)")
         }
@@ -133,6 +149,8 @@ import Testing
         }
         #expect(try message(#""method":"secret""#) == nil)
         #expect(try message(#""method":"lazy","seconds":1e300"#) == nil)
+        #expect(try message(#""method":"lazy","readWaitSeconds":1e300"#) == nil)
+        #expect(try message(#""method":"lazy","delaySeconds":30"#)?.contains("spent 30 s on data") == true)
         #expect(
             PullSummary(try Self.pull("r.example/app:1", .lazy)).message(about: try Reference("r.example/app:1"))
                 == "Image \"r.example/app:1\" was pulled lazily in 2.5 s, so its files are downloaded when they are "

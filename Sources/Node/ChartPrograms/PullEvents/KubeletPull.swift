@@ -77,21 +77,32 @@ struct KubeletPull: Sendable {
 
     /// The Event for the same pod. All replicas give it the same name, so only one is created. `time` is in RFC 3339.
     func event(_ summary: PullSummary, at time: String) throws -> [UInt8] {
+        try event(named: eventUID, "Normal", summary.eventReason, summary.message(about: image), at: time)
+    }
+
+    /// The same for the Event about reads that have waited.
+    func warning(_ summary: PullSummary, isOver: Bool, at time: String) throws -> [UInt8] {
+        let message: String = summary.warning(about: image, isOver: isOver)
+        return try event(named: eventUID + " reads", "Warning", "ChunkdSlowReads", message, at: time)
+    }
+
+    private func event(
+        named name: String, _ type: String, _ reason: String, _ message: String, at time: String
+    ) throws -> [UInt8] {
         struct Event: Encodable {
             let metadata: [String: String]
             let involvedObject: KubeletEvent.Object
             let source = ["component": "chunkd"]
             let count = 1
-            let type = "Normal"
+            let type: String
             let reason: String
             let message: String
             let firstTimestamp: String
             let lastTimestamp: String
         }
         let event = Event(
-            metadata: ["name": "chunkd-" + SHA256.hash(Array(eventUID.utf8)).hex.prefix(32)], involvedObject: pod,
-            reason: summary.eventReason, message: summary.message(about: image), firstTimestamp: time,
-            lastTimestamp: time)
+            metadata: ["name": "chunkd-" + SHA256.hash(Array(name.utf8)).hex.prefix(32)], involvedObject: pod,
+            type: type, reason: reason, message: message, firstTimestamp: time, lastTimestamp: time)
         return Array(try JSONEncoder().encode(event))
     }
 }

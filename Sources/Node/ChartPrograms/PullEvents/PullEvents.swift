@@ -11,7 +11,7 @@ import Telemetry
 /// Thread-safe.
 final class PullEvents: Sendable {
     /// The raw values are metric labels.
-    enum Outcome: String, CaseIterable {
+    enum Outcome: String, CaseIterable, Error {
         case created
         /// Another replica was first.
         case duplicate
@@ -26,6 +26,10 @@ final class PullEvents: Sendable {
 
     /// A lazy pull ends before anything is downloaded. The share from peers is known only once the container has read.
     static let usualDelay: Duration = .seconds(10)
+    /// A pod gets a warning if reads wait for longer than its pull has allowed for.
+    private static let slowReads: Duration = .seconds(5)
+    /// How often an agent is asked about a lazy pull. It is more than the least only while reads are waiting.
+    private static let questions: (least: Int, most: Int) = (6, 12)
     private static let timeouts = TransferTimeouts(connect: .seconds(1), total: .seconds(2))
 
     /// Both clients are its own, so that a burst of pulls does not delay the removal of a taint.
@@ -47,7 +51,7 @@ final class PullEvents: Sendable {
         await withDiscardingTaskGroup { tasks in
             tasks.addTask { await self.follow(into: arrivals) }
             for await pull in pulls {
-                tasks.addTask { self.count(await self.describe(pull, locate)) }
+                tasks.addTask { await self.describe(pull, locate) }
             }
         }
         await agents.shutDown()
@@ -81,22 +85,47 @@ final class PullEvents: Sendable {
         }
     }
 
-    private func describe(_ pull: KubeletPull, _ locate: Locate) async -> Outcome {
+    private func describe(_ pull: KubeletPull, _ locate: Locate) async {
         let arrival = ContinuousClock.now
-        guard (try? await Task.sleep(for: delay)) != nil, let agent = locate(pull.node) else { return .unknown }
+        var summary: PullSummary
+        do throws(Outcome) { summary = try await ask(about: pull, since: arrival, locate) } catch {
+            return count(error)
+        }
+        count(await create(in: pull.namespace) { try pull.event(summary, at: $0) })
+        guard summary.mayBeIncomplete else { return }
+        // The warning follows when the reads have stopped waiting, so that it has their whole time.
+        var isOver: Bool = false
+        for number in 2...Self.questions.most {
+            guard let next = try? await ask(about: pull, since: arrival, locate) else { break }
+            (isOver, summary) = (next.readWait - summary.readWait < .seconds(1), next)
+            if isOver, summary.readWait > Self.slowReads || number >= Self.questions.least { break }
+        }
+        guard summary.readWait > Self.slowReads else { return }
+        count(await create(in: pull.namespace) { try pull.warning(summary, isOver: isOver, at: $0) })
+    }
+
+    /// Asks the pull's agent after `delay`.
+    private func ask(
+        about pull: KubeletPull, since arrival: ContinuousClock.Instant, _ locate: Locate
+    ) async throws(Outcome) -> PullSummary {
+        guard (try? await Task.sleep(for: delay)) != nil, let agent = locate(pull.node) else { throw .unknown }
         let query = PullQuery(
             pull, secondsAgo: (.now - arrival) / .seconds(1), podUID: KubernetesClient.escaped(agent.podUID))
         let request = TransferRequest(
             url: "http://\(agent.address)\(PullQuery.path)?\(query.text)", timeouts: Self.timeouts)
         guard let answer = try? await agents.perform(request, sink: .collecting(limit: PullSummary.maxBytes)) else {
-            return .failed
+            throw .failed
         }
         // An agent of an earlier release answers 404 too.
-        if answer.head.status == 404 { return .unknown }
-        guard answer.head.status == 200, let summary = PullSummary(answer: answer.body) else { return .failed }
+        if answer.head.status == 404 { throw .unknown }
+        guard answer.head.status == 200, let summary = PullSummary(answer: answer.body) else { throw .failed }
+        return summary
+    }
+
+    private func create(in namespace: String, _ encode: (_ time: String) throws -> [UInt8]) async -> Outcome {
         do {
-            let event: [UInt8] = try pull.event(summary, at: UTCTime.text(unixSeconds: WallClock.seconds))
-            let path: String = "/api/v1/namespaces/\(KubernetesClient.escaped(pull.namespace))/events"
+            let event: [UInt8] = try encode(UTCTime.text(unixSeconds: WallClock.seconds))
+            let path: String = "/api/v1/namespaces/\(KubernetesClient.escaped(namespace))/events"
             try await api.send(.init(.post, path, body: event))
             return .created
         } catch {

@@ -12,16 +12,23 @@ struct PullSummary: Codable, Equatable, Sendable {
     private let seconds: Double?
     private let peerBytes: UInt64
     private let originBytes: UInt64
+    private let delaySeconds: Double?
+    private let readWaitSeconds: Double?
+    private let readWaitSource: String?
 
     init(_ pull: RecentPull) {
         (method, reason, seconds) = (pull.method, pull.reason, pull.seconds)
         (peerBytes, originBytes) = (pull.peerBytes, pull.originBytes)
+        (delaySeconds, readWaitSource) = (pull.delaySeconds, pull.readWaitSource)
+        readWaitSeconds = pull.readWaitSeconds
     }
 
     /// Nil if the answer is invalid, or has a method that only a newer agent knows.
     init?(answer: [UInt8]) {
         guard answer.count <= Self.maxBytes, let decoded = try? JSONDecoder().decode(Self.self, from: Data(answer)),
-            decoded.method != .other, (0...KubeletPull.maxSeconds).contains(decoded.seconds ?? 0)
+            decoded.method != .other,
+            [decoded.seconds, decoded.delaySeconds, decoded.readWaitSeconds]
+                .allSatisfy({ (0...KubeletPull.maxSeconds).contains($0 ?? 0) })
         else { return nil }
         self = decoded
     }
@@ -39,7 +46,27 @@ struct PullSummary: Codable, Equatable, Sendable {
             case .mirror:
                 "in full through chunkd's mirror, because the node is mirror-only or the pod uses another snapshotter"
             }
-        return "Image \"\(image)\" was pulled \(how).\(share)"
+        return "Image \"\(image)\" was pulled \(how).\(delay)\(share)"
+    }
+
+    /// Whether the image may have files that are downloaded when they are read.
+    var mayBeIncomplete: Bool { method == .lazy || method == .full }
+    var readWait: Duration { .seconds(readWaitSeconds ?? 0) }
+
+    func warning(about image: Reference, isOver: Bool) -> String {
+        let source: String =
+            switch RecentPull.Supplier(rawValue: readWaitSource ?? "") {
+            case .origin: "data from the registry"
+            case .peers: "data from other nodes"
+            case nil: "data that neither the registry nor another node has delivered"
+            }
+        return "Reads of image \"\(image)\" \(isOver ? "waited" : "have so far waited") "
+            + "\(Self.decimal(readWaitSeconds ?? 0)) s for \(source). The programs that read were blocked meanwhile."
+    }
+
+    private var delay: String {
+        guard let delaySeconds, delaySeconds >= 1 else { return "" }
+        return " The pull spent \(Self.decimal(delaySeconds)) s on data for the start, because its source was slow."
     }
 
     private var share: String {

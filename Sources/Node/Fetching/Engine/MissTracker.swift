@@ -19,8 +19,10 @@ extension FetchLimits.Outage {
 /// (docs/internals/formats/spans.md), and knows when the gate's deadline has to be extended.
 struct MissTracker {
     var spans: SpanTracker = SpanTracker(seed: SpanRecorder.seed())
-    /// The times at which readers' misses came.
-    private var missTimes: [ChunkKey: Duration] = [:]
+    /// The times at which readers' misses came, and the images that they count for.
+    private var missTimes: [ChunkKey: (since: Duration, image: Digest?)] = [:]
+    /// The number of these for each image.
+    private var missCounts: [Digest: Int] = [:]
     /// The time of the next check whether the gate's deadline has to be extended.
     private var nextExtension: Duration = .zero
     private let recorder: SpanRecorder
@@ -35,8 +37,29 @@ struct MissTracker {
 
     mutating func noteMiss(_ key: ChunkKey, of entry: FetchBlobTable.Entry, now: Duration) {
         guard missTimes[key] == nil else { return }
-        missTimes[key] = now
+        missTimes[key] = (now, entry.description?.manifest)
+        if let image: Digest = entry.description?.manifest {
+            if missCounts[image] == nil { metrics.pulls.noteReaders(of: image, areWaiting: true) }
+            missCounts[image, default: 0] += 1
+        }
         follow(key, of: entry)
+    }
+
+    /// Returns the time at which the miss came; nil if no reader has waited for the chunk.
+    @discardableResult
+    private mutating func endMiss(_ key: ChunkKey, from source: FetchSource? = nil) -> Duration? {
+        guard let (since, image) = missTimes.removeValue(forKey: key) else { return nil }
+        guard let image, let count: Int = missCounts[image] else { return since }
+        missCounts[image] = count > 1 ? count - 1 : nil
+        // A parent passes on what it gets from the registry.
+        let supplier: RecentPull.Supplier? =
+            switch source {
+            case .registry, .peer(_, fetch: true): .origin
+            case .peer: .peers
+            case .local, nil: nil
+            }
+        metrics.pulls.noteReaders(of: image, areWaiting: count > 1, servedBy: supplier)
+        return since
     }
 
     /// Begins to follow a chunk that a reader waits for. If another node waits for it, `asker` is the trace of that
@@ -75,7 +98,7 @@ struct MissTracker {
         _ sources: SourceTable,
         now: Duration
     ) {
-        if let came = missTimes.removeValue(forKey: key), resident { metrics.missSeconds.observe(now - came) }
+        if let came = endMiss(key, from: source), resident { metrics.missSeconds.observe(now - came) }
         if spans.isFollowed(key) {
             record(
                 spans.settled(
@@ -89,7 +112,7 @@ struct MissTracker {
         _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ reason: FetchScheduler.FailureReason,
         _ refusal: GateProtocol.Refusal
     ) {
-        missTimes[key] = nil
+        endMiss(key)
         record(spans.failed(key, reason: reason.rawValue, now: SpanRecorder.now))
         metrics.noteFailedRead(reason)
         metrics.events.note(
@@ -127,7 +150,7 @@ struct MissTracker {
     }
 
     mutating func noteGateLost() {
-        missTimes = [:]
+        for key in missTimes.keys { endMiss(key) }
         record(spans.endAll(result: "gate_lost", now: SpanRecorder.now))
     }
 
@@ -140,8 +163,8 @@ struct MissTracker {
         guard !missTimes.isEmpty, now >= nextExtension else { return false }
         let interval: Duration = outage.gateDeadline / 6
         nextExtension = now + interval
-        return missTimes.contains { key, since in
-            guard now - since >= interval, let step = scheduler.whereabouts(of: key)?.step else { return false }
+        return missTimes.contains { key, miss in
+            guard now - miss.since >= interval, let step = scheduler.whereabouts(of: key)?.step else { return false }
             return step != .writing && step != .copying && step != .evicting
         }
     }

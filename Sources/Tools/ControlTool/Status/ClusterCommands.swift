@@ -53,12 +53,21 @@ enum ExplainText {
                     + "image was removed.")
         } else if let how: String = method(reply) {
             let seconds: Double? = reply.recentPull.flatMap { $0.method == .containerd ? nil : $0.seconds }
+            let time: String = seconds.map { " in \(Table.seconds($0))" } ?? ""
             lines.append(
-                "\(name) was pulled \(how)\(seconds.map { ", and was ready after \(Table.seconds($0))" } ?? "").")
+                reply.recentPull?.isUnfinished == true
+                    ? "The pull of \(name) is still waiting for data, or was canceled or has failed."
+                    : "\(name) was pulled \(how)\(time).")
         } else {
             let share: String = Table.percent(
                 reply.blobs.reduce(0) { $0 &+ $1.residentChunks }, of: reply.blobs.reduce(0) { $0 &+ $1.chunks })
             lines.append("This node has \(share) of \(name).")
+        }
+        if let seconds: Double = reply.recentPull?.delaySeconds {
+            lines.append("The pull spent \(Table.seconds(seconds)) on data for the start, because its source was slow.")
+        }
+        if let wait: String = reply.recentPull.flatMap(Wording.readWait) {
+            lines.append("Reads have since waited \(wait).")
         }
         if let pull: RecentPull = reply.recentPull, pull.downloadedBytes > 0 {
             let share: String = Table.percent(pull.peerBytes, of: pull.downloadedBytes)

@@ -108,9 +108,10 @@ enum StatText {
                 Wording.pull(pull.method),
                 pull.seconds.map(Table.seconds) ?? "-",
                 pull.downloadedBytes == 0 ? "-" : Table.percent(pull.peerBytes, of: pull.downloadedBytes),
+                Wording.readWait(pull) ?? "-",
             ]
         }
-        let header: [String] = ["RECENT START", "TIME", "PULLED", "TOOK", "FROM PEERS"]
+        let header: [String] = ["RECENT START", "TIME", "PULLED", "TOOK", "FROM PEERS", "READS WAITED"]
         return rows.isEmpty ? nil : Table.render(header: header, rows: rows, right: [3, 4])
     }
 

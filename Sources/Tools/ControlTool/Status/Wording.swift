@@ -35,6 +35,17 @@ enum Wording {
         }
     }
 
+    /// How long the reads of a pulled image have waited, and for what; nil if none has.
+    static func readWait(_ pull: RecentPull) -> String? {
+        let source: String =
+            switch RecentPull.Supplier(rawValue: pull.readWaitSource ?? "") {
+            case .origin: "the registry"
+            case .peers: "peers"
+            case nil: "data"
+            }
+        return pull.readWaitSeconds.map { "\(Table.seconds($0)) for \(source)" }
+    }
+
     /// The value of `gate.engine` that selects the engine which the control API reports.
     static func engine(_ reported: String) -> String {
         ["fuse, with loop devices": "loop", "fuse, without EROFS": "tree"][reported] ?? reported
