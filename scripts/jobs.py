@@ -135,6 +135,7 @@ TEST = [
     Job("agent-outages-2.1", 180, f"{PYTEST}/agent_outages", ROOT, waits=True),
     Job("layers", 200, f"{PYTEST}/layers", ROOT),
     Job("pulls", 150, f"{PYTEST}/test_pulls.py --deselect={SLOW_PULL}", ROOT, waits=True),
+    Job("slow-sources", 45, f"{PYTEST}/test_slow_sources.py", ROOT, waits=True),
     Job("disk-budget", 20, f"{PYTEST}/test_disk.py", ROOT),
     Job("history-rules", 5, f"{PYTEST}/histories/test_rules.py"),
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT, waits=True),
@@ -181,6 +182,8 @@ LONG = [
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100", ROOT) for engine in OLDER_ENGINES),
     Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT, waits=True),
     Job("installer-1.7", 200, f"Tests/Packaging/check-installer {PROGRAMS} 1.7", ROOT),
+    Job("slow-sources-long", 110, f"{PYTEST}/test_slow_sources.py -m long", ROOT, waits=True),
+    Job("slow-sources-1.7", 45, f"{PYTEST}/test_slow_sources.py --containerd 1.7", ROOT, waits=True),
     Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT, waits=True),
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT, waits=True)
       for version in ("1.7", "2.1")),

@@ -102,6 +102,9 @@ final class FakeService: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
+        StartWaitReply(mustWait: false, hasFailed: false)
+    }
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
     }

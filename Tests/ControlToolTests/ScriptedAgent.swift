@@ -112,6 +112,9 @@ final class ScriptedAgent: ControlService {
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         SnapshotterCountersReply()
     }
+    func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
+        StartWaitReply(mustWait: false, hasFailed: false)
+    }
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
     }

@@ -178,6 +178,9 @@ final class Cluster {
 
     // MARK: The registry
 
+    /// Keeps an image incomplete on node 1. Unlike a slow registry, this does not make its pull wait.
+    func limitBackground(to rate: String) throws { try exec(1, "limits", "--prefetch", rate) }
+
     /// Limits the registry to 1 MB/s, so that an image stays incomplete while a container starts from it.
     func throttleRegistry() throws { try scenario("rate", "registry", "8mbit") }
 

@@ -120,12 +120,12 @@ extension EndToEnd.Containers {
 
         @Test("a container starts before the layers have come, and reads and writes what it should")
         func lazily() async throws {
-            try cluster.throttleRegistry()
+            try cluster.limitBackground(to: "64KiB/s")
             try await runtime.pull(image.oci)
             let container = try await start("first", of: image.oci)
             let fetched = try cluster.stat(1).sources.reduce(0) { $0 + $1.bytes }
             #expect(fetched < 8 << 20, "a shell was started, and \(fetched) bytes fetched")
-            try cluster.releaseRegistry()
+            try cluster.limitBackground(to: "none")
             // Manifest and config.
             #expect(cluster.downloads(of: image.repository).count { $0.isContainerd } <= 3, "containerd took layers")
             try await expectFiles(image.sums, in: container)

@@ -48,11 +48,11 @@ extension EndToEnd.Containers {
             let node = try await Lazy(megabytes: 24)
             let (cluster, runtime) = (node.cluster, node.runtime)
             let empty = try cluster.stored(1)
-            try cluster.throttleRegistry()
+            try cluster.limitBackground(to: "64KiB/s")
             try await runtime.pull(node.image.converted)
             let container = try await node.start("first")
             #expect(try node.fetched() < 8 << 20, "a shell was started, and most of the image fetched")
-            try cluster.releaseRegistry()
+            try cluster.limitBackground(to: "none")
 
             // The registry's word for it: containerd took the config, and no layer.
             let manifest = try JSONDecoder().decode(

@@ -24,6 +24,7 @@ package protocol ControlService: Sendable {
     /// Learns of a pull that may have bypassed the mirror.
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply
+    func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
     /// Asks every member for its report, or reuses a recent result.

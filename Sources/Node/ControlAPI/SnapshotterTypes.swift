@@ -72,6 +72,21 @@ package struct PulledImageReply: Codable, Equatable, Sendable {
     package init(isSource: Bool) { self.isSource = isSource }
 }
 
+/// `POST /v1/start-waits`: containerd has all layers of an image, and its pull is about to return.
+package struct StartWaitRequest: Codable, Equatable, Sendable {
+    package var manifestDigest: Digest
+}
+
+/// Answer to `POST /v1/start-waits`.
+package struct StartWaitReply: Codable, Equatable, Sendable {
+    /// Whether a container would still wait too long for its data. The agent downloads it while the request is repeated.
+    package var mustWait: Bool
+    /// Whether no source delivers that data.
+    package var hasFailed: Bool
+
+    package init(mustWait: Bool, hasFailed: Bool) { (self.mustWait, self.hasFailed) = (mustWait, hasFailed) }
+}
+
 /// `POST /v1/reused-layers`: a snapshot that containerd has found during a pull.
 package struct ReusedLayerRequest: Codable, Equatable, Sendable {
     /// Its chain ID.

@@ -6,6 +6,7 @@ import Cluster
 import Concurrency
 import Downloads
 import Eviction
+import FetchScheduling
 import Fetching
 import ImageState
 import LayerPulls
@@ -36,6 +37,7 @@ package final class ImageService: Sendable {
     package let space: SpaceManager
     package let opener: ImageOpener
     package let containers: PullCoordinator
+    private let starts: StartWaits
     package let sync: GateSync
     private let recovery: KeyRecovery
     package let stranded: StrandedImages
@@ -88,6 +90,7 @@ package final class ImageService: Sendable {
             hydrator: hydrator,
             replayer: replayer, layers: layers, kept: KeptImages(dependencies, table, locks, preheat))
         space = SpaceManager(dependencies, evictor, hydrator, spools, settings, shrinkMirror)
+        starts = StartWaits(dependencies, table, resolver, hydrator, replayer) { [space] in space.tooLarge[$0] == nil }
         indexes.makeRoom = { [space] in await space.makeRoom() }
         indexes.unproven = { await access.stored.unproven(in: $0) }
         let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
@@ -125,6 +128,15 @@ package final class ImageService: Sendable {
         // An agent without peers, such as the standby agent, keeps the share for the next one.
         let ledger: RetentionLedger = await dependencies.disk.run { .read(RetentionLedger.path(in: settings)) }
         evictor.kept.shares = Set(ledger.images.map(\.manifest))
+    }
+
+    /// Begins to measure the sources of an image that was just opened for containers.
+    package func beginStartWait(for manifest: ResolvedManifest) async { await starts.begin(manifest) }
+
+    /// Whether the image's pull may return.
+    package func startVerdict(on image: Digest) async throws -> StartWait.Verdict {
+        try await sync.waitUntilSynced()
+        return try await starts.verdict(on: image)
     }
 
     /// Applies the settings that an operator may change while chunkd runs.

@@ -38,6 +38,9 @@ package final class Hydrator {
         return settings.enabled ? settings.delay : nil
     }
 
+    /// Whether the settings have the rest of this image fetched.
+    func hydrates(_ digest: Digest) -> Bool { table.states[digest].flatMap(delay) != nil }
+
     /// Starts to fetch the rest of a mounted image, unless that is under way or the image is complete.
     package func start(_ digest: Digest) {
         // A pull that containerd has not finished may have been canceled.

@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Catalogue
 import ChunkCore
 import Concurrency
 import ControlAPI
@@ -35,6 +36,9 @@ package final class TraceReplayer {
     package var isEnabled: Bool
     /// Access traces being looked for or replayed. A new replay replaces the image's last one instead of joining it.
     private var replays: [Digest: Task<Void, Never>] = [:]
+    /// By image, what its trace says that a start reads and that may still be absent. A blob is missing if the trace
+    /// cannot tell: a learned one may come from an earlier build.
+    private(set) var tracedChunks: [Digest: [BlobKey: [Range<Int>]]] = [:]
 
     package nonisolated init(
         _ dependencies: ImageDependencies, _ finder: TraceFinder, _ learner: TraceLearner, isEnabled: Bool
@@ -90,6 +94,7 @@ package final class TraceReplayer {
 
     package func stop(_ digest: Digest) {
         replays.removeValue(forKey: digest)?.cancel()
+        tracedChunks[digest] = nil
         learner.stop(digest)
     }
 
@@ -124,9 +129,13 @@ package final class TraceReplayer {
         }
         let isLearned: Bool = found.published == nil
         let keys = manifest.keys
+        var traced: [BlobKey: [Range<Int>]] = isLearned ? [:] : keys.reduce(into: [:]) { $0[$1] = [] }
+        for run in trace.runs { traced[keys[run.blob], default: []].append(run.chunks) }
+        tracedChunks[manifest.digest] = traced
         let outcome = await dependencies.fetchQueue.replay(
             trace.runs.map { .init(keys[$0.blob], $0.chunks) }, isLearned: isLearned)
         if Task.isCancelled { return .stopped }
+        if outcome.failed == 0 { tracedChunks[manifest.digest] = traced.mapValues { _ in [] } }
         dependencies.metrics.events.note(
             .traceReplayed, image,
             "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested"

@@ -15,6 +15,7 @@ package struct SnapshotService: Sendable {
     let logger: Logger
     let pending: PendingLayers
     let reuse: LayerReuse?
+    private let delayed: DelayedPulls?
     let counters: SnapshotCounters = SnapshotCounters()
     private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
@@ -33,9 +34,10 @@ package struct SnapshotService: Sendable {
 
     init(
         ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger,
-        reuse: LayerReuse? = nil, now: @escaping @Sendable () -> Int64
+        reuse: LayerReuse? = nil, delayed: DelayedPulls? = nil, now: @escaping @Sendable () -> Int64
     ) {
         self.reuse = reuse
+        self.delayed = delayed
         self.ledger = ledger
         self.host = host
         self.logger = logger
@@ -64,6 +66,7 @@ package struct SnapshotService: Sendable {
                 labels: labels)
             if try await pending.provide(layer, of: target, { try await takeLayer(target, parent: parent, labels) }) {
                 reuse?.noteProvided(target.name)
+                delayed?.noteProvided(target, labels)
                 throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
             }
         }
@@ -173,12 +176,13 @@ package struct SnapshotService: Sendable {
 
     // MARK: - Queries
 
-    /// A pull waits here for a pending layer.
+    /// A pull waits here for a pending layer, and for a slow source.
     package func stat(_ key: String) async throws -> SnapshotRecord {
         let isReuse: Bool = reuse?.isReuse(of: key) == true
         try await pending.awaitLayer(key)
         let record: SnapshotRecord = try await ledger.record(key)
         if isReuse { try await checkReuse(of: record) }
+        if record.image != nil { try await delayed?.awaitStart(on: key) }
         return record
     }
 

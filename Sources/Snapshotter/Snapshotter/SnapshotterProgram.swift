@@ -71,8 +71,8 @@ final class SnapshotterProgram: ServingProgram {
         }
         let reuse = LayerReuse(node: node, directory: stateDirectory + "/snapshotter", logger: logger)
         let service: SnapshotService = SnapshotService(
-            ledger: ledger, host: node, logger: logger, reuse: reuse, now: now
-        )
+            ledger: ledger, host: node, logger: logger, reuse: reuse,
+            delayed: DelayedPulls(agentSocket: node.agent.socket.path), now: now)
         try await LedgerAudit(service).run()
         Task { try await LedgerAudit(service).keepSealing() }
         Task { try await service.keepViewsUsable() }

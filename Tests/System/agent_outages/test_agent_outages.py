@@ -244,7 +244,8 @@ def test_frozen_agent(node):
 
 def test_base_without_agent(node):
     """The layer below a new image came with a larger one, and nothing has needed it alone so far."""
-    base = images.tar_layer({"other": node.publisher.random.randbytes(4 << 20)})
+    # A pull would wait for a larger layer that is held back.
+    base = images.tar_layer({"other": node.publisher.random.randbytes(2 << 20)})
     old, early, new = (Image(node, name, base=base) for name in ("old", "early", "new"))
     with node.registry.holding(images.digest(base.data)):
         node.pull(old)

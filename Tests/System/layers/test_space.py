@@ -22,9 +22,11 @@ def test_reported_usage(scene, host):
     sizes = [int(scene.random.lognormvariate(8, 2)) % MEBIBYTE for _ in range(400)]
     files = Layer.of_files({f"{number % 20}/{number}": scene.random.randbytes(size) for number, size in enumerate(sizes)})
     image = scene.image(scene.base(), files, is_indexed=True)
-    with scene.registry.holding(*image.layers):
-        host.containerd.pull(image)
-        ours = host.containerd.usage(image)
+    host.text("limits", "--prefetch", "64KiB/s")
+    host.containerd.pull(image)
+    ours = host.containerd.usage(image)
+    assert not host.is_complete(image)
+    host.text("limits", "--prefetch", "none")
     scene.baseline.pull(image)
     theirs = scene.baseline.usage(image)
     assert all(0.9 < one / other < 1.1 for one, other in zip(ours, theirs, strict=True)), f"{ours}, and with overlayfs {theirs}"

@@ -181,9 +181,10 @@ volume_pod() {
 }
 # shellcheck disable=SC2034  # for the scenarios
 secret='imagePullSecrets: [{name: private}]' hub=https://registry.test:8443 hub_token=hf_test
-# FailedMount is a busy kubelet that waits for its cache of ConfigMaps. EXPECTED may name one more reason to leave out.
+# FailedMount is a busy kubelet that waits for its cache of ConfigMaps, and ChunkdSlowReads a throttled registry.
+# EXPECTED may name one more reason to leave out.
 warnings() {
-    kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount${EXPECTED:+,reason!=$EXPECTED}" \
+    kubectl get events --field-selector "involvedObject.name=$1,type=Warning,reason!=FailedMount,reason!=ChunkdSlowReads${EXPECTED:+,reason!=$EXPECTED}" \
         -o 'jsonpath={range .items[*]}{.message}{"\n"}{end}'
 }
 ready() { kubectl wait --for=condition=Ready "pod/$1" --timeout=180s >/dev/null || fail "pod $1 does not start: $(warnings "$1")"; }
@@ -222,12 +223,32 @@ withdraw() {
     remove_pods "seed-${1##*/}"
     drop_image "$2" "$1"
 }
-# slow_image IMAGE MEGABYTES NODE [MORE OF THE SPEC]: such an image, in a registry that sends half a megabyte per second. That
-# starts a pod in seconds. Background downloads then take 2 × MEGABYTES seconds to complete the image.
+# background RATE|none: limits the background downloads of the running agents. A throttled registry would also keep an image
+# incomplete, but its pull would wait for most of the data.
+background() {
+    local pod
+    for pod in $(kubectl -n chunkd get pod -l app.kubernetes.io/name=chunkd --field-selector status.phase=Running -o name); do
+        kubectl -n chunkd exec "$pod" -- chunkctl limits --prefetch "$1" >/dev/null || echo "$pod keeps its limit"
+    done
+}
+# slow_image IMAGE MEGABYTES NODE [MORE OF THE SPEC]: such an image. Its pods start at once, and background downloads then take
+# 2 × MEGABYTES seconds to complete it, until `hold` or `background none`.
 slow_image() {
     seed "$@"
     withdraw "$1" "$3"
-    throttle "${1%%/*}" 4mbit
+    background 500KiB/s
+}
+# pull_and_throttle IMAGE RATE SPEC NODE…: follows `slow_image`, for pods whose reads have to be slow too.
+pull_and_throttle() {
+    local n names=()
+    for n in "${@:4}"; do
+        names+=("puller-$n")
+        pod "puller-$n" "$n" "$1" "$3"
+    done
+    running "${names[@]}"
+    remove_pods "${names[@]}"
+    throttle "${1%%/*}" "$2"
+    background none
 }
 # hold HOST [POD…]: slows it down to two megabytes per minute, so that images stay incomplete while nothing reads them.
 # A pod is Ready before its shell is loaded, and ignores SIGTERM until then. So these pods first get their shell.
@@ -238,6 +259,7 @@ hold() {
         within 60 is_asleep "$name" || fail "the program of pod $name does not start"
     done
     throttle "$1" 256kbit
+    background none
 }
 is_asleep() { kubectl exec "$1" -- cat /proc/1/task/1/children | grep -q .; }
 

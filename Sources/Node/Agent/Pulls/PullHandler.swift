@@ -136,6 +136,7 @@ final class PullHandler: Sendable {
             } else {
                 try await images.containers.openForContainers(try manifest.with(layersOf: request), name: name, facts)
             }
+            if request.chain == nil { await images.beginStartWait(for: manifest) }
         }
         if facts.isNative {
             // Each name has its own flight, since it has to be recorded.
@@ -274,6 +275,10 @@ final class PullHandler: Sendable {
         var facts: PullPlan.Facts = PullPlan.Facts()
         facts.obstacle = "\(error)"
         let plan: PullPlan = (error as? LeftToContainerd)?.plan ?? PullPlan(facts)
+        if kind == .unknown, await images.table.states[request.manifestDigest] == nil {
+            // This pull has got no layer, and those of an earlier one are gone.
+            images.dependencies.reports.forget(request.manifestDigest)
+        }
         count(.oci)
         metrics.pulls.finish(
             reference.canonical, request.manifestDigest, as: .containerd, reason: HandoverReason(plan).rawValue)

@@ -3,6 +3,7 @@ import ChartPrograms
 import ChunkCore
 import Cluster
 import ControlAPI
+import FetchScheduling
 import Fetching
 import ImageState
 import Images
@@ -36,6 +37,7 @@ package final class AgentService: ControlService {
     private let node: ImageDependencies
     private let sync: GateSync
     private let pulls: PullSources
+    private let imageService: ImageService
     private let tagChecks: [DoctorCheck]
 
     init(
@@ -57,6 +59,7 @@ package final class AgentService: ControlService {
             images: images, registry: node.registry, manifests: mirror?.manifests ?? ManifestNotes(),
             metrics: node.metrics, logger: node.logger)
         tagChecks = MirrorReach.tagChecks(settings)
+        imageService = images
         legacyPulls = LegacyPullAdapter(puller)
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
@@ -107,6 +110,10 @@ package final class AgentService: ControlService {
     package func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply {
         node.metrics.snapshots.mirror(request)
         return SnapshotterCountersReply()
+    }
+    package func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
+        let verdict = try await answering { try await imageService.startVerdict(on: request.manifestDigest) }
+        return StartWaitReply(mustWait: verdict == .wait, hasFailed: verdict == .fail)
     }
     package func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         guard let chain = Digest(request.chain) else {

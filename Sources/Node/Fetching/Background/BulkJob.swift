@@ -6,6 +6,9 @@ import FetchScheduling
 package struct BulkJob {
     /// The purpose of a job, the most urgent first.
     enum Kind: Int, Sendable {
+        /// One pass, for which the pull of a container waits. It measures what a reader would get, so the limit of
+        /// prefetches does not apply.
+        case start
         /// One pass in the order of an access trace, at the same time as the readers that it is for.
         case replay
         /// One pass, as fast as possible.
@@ -15,7 +18,7 @@ package struct BulkJob {
         /// One pass, only from peers that have the chunks, and only while nothing more urgent is pending.
         case retention
 
-        var rank: FetchRank { self == .replay ? .replay : .background }
+        var rank: FetchRank { self == .start ? .readAhead : self == .replay ? .replay : .background }
     }
 
     /// The result of a job, so far or at its end.
@@ -86,7 +89,7 @@ package struct BulkJob {
     }
 
     /// The next absent chunks: at most `count`, and no more once they have `bytes`. They are of one blob, except for a
-    /// replay.
+    /// replay or a start.
     mutating func next(
         _ blobTable: FetchBlobTable, count: Int, bytes: Int, isPending: (ChunkKey) -> Bool
     ) -> (keys: [ChunkKey], bytes: Int) {
@@ -102,14 +105,14 @@ package struct BulkJob {
             else {
                 portion += 1
                 offset = 0
-                if keys.isEmpty || kind == .replay { continue }
+                if keys.isEmpty || kind == .replay || kind == .start { continue }
                 break
             }
             let key = ChunkKey(entry.id, chunk)
             offset += 1
             if entry.isResident(key.chunk) { continue }
-            // The chunk is already on its way for another purpose. A prefetch waits for it as well; other jobs skip it.
-            if kind != .prefetch, isPending(key) { continue }
+            // The chunk is already on its way for another purpose. A prefetch or a start waits for it as well.
+            if kind != .prefetch, kind != .start, isPending(key) { continue }
             keys.append(key)
             total += index[key.chunk].size
         }

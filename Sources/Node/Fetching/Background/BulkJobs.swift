@@ -232,7 +232,7 @@ struct BulkJobs {
             metrics.traces.chunks.increment(by: UInt64(next.keys.count))
             metrics.traces.bytes.increment(by: UInt64(next.bytes))
             jobs[number].outcome.asked += UInt64(next.keys.count)
-        case .prefetch: retained.subtract(next.keys)
+        case .prefetch, .start: retained.subtract(next.keys)
         case .retention: retained.formUnion(next.keys)
         }
         jobs[number].outstanding.formUnion(next.keys)

@@ -70,7 +70,7 @@ struct FetchBlobTable {
         var isComplete: Bool { handle != nil && residency.reduce(0) { $0 + $1.nonzeroBitCount } >= chunkCount }
         func isTraced(_ chunk: Int) -> Bool { Self.isSet(chunk, traced) }
 
-        private static func isSet(_ chunk: Int, _ bits: [UInt8]) -> Bool {
+        static func isSet(_ chunk: Int, _ bits: [UInt8]) -> Bool {
             chunk >> 3 < bits.count && bits[chunk >> 3] >> UInt8(chunk & 7) & 1 == 1
         }
 

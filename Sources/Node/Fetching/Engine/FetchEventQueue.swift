@@ -198,6 +198,14 @@ package final class FetchEventQueue: Sendable {
     /// The blobs of open images that lack chunks, without the files of models.
     package func incompleteLayers() async -> [BlobKey] { await ask(otherwise: []) { $0.blobTable.incompleteLayers } }
 
+    /// Leaves out the blobs whose chunks cannot be fetched ahead now.
+    package func progress(of blobs: [BlobKey]) async -> [BlobProgress] {
+        await ask(otherwise: []) { $0.progress(of: blobs) }
+    }
+
+    /// Whether no chunk is on its way.
+    package func isIdle() async -> Bool { await ask(otherwise: true) { $0.scheduler.isIdle } }
+
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }
 
@@ -235,6 +243,9 @@ package final class FetchEventQueue: Sendable {
     package func replay(_ portions: [Portion], isLearned: Bool = false) async -> BulkJob.Outcome {
         await run(.replay, portions, isLearned: isLearned)
     }
+
+    /// Fetches the absent ones of these chunks as if a reader were about to. It returns and is cancelled like `prefetch`.
+    package func fetchForStart(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.start, portions) }
 
     /// Copies the absent ones of these chunks from peers. It returns and is cancelled like `prefetch`.
     package func retain(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.retention, portions) }

@@ -50,6 +50,8 @@ package final class PullReports: Sendable {
         }
     }
 
+    package func forget(_ manifest: Digest) { reports.withLock { $0.removeAll { $0.manifest == manifest } } }
+
     /// chunkd is about to pull this image itself.
     package func forgetHandover(of manifest: Digest) {
         reports.withLock { reports in
