@@ -73,6 +73,21 @@ func equal<T: Equatable>(_ value: T, _ expected: T, _ location: SourceLocation =
         equal(health.admit(now: .seconds(12)), .go)
     }
 
+    /// A reader asks for the forms of its layer in turn, so the first one takes every probe.
+    @Test(arguments: [true, false]) func aLostFormDoesNotHideOneThatHasRecovered(areProbesCancelled: Bool) {
+        var health = HostHealth(policy: policy)
+        for blob in ["lost", "lost", "lost", "good"] { _ = health.failed(now: .zero, blob: blob) }
+        equal(health.admit(now: .seconds(1), blob: "good"), .refuse(.seconds(4)))
+        for seconds in [5, 10] {
+            equal(health.admit(now: .seconds(seconds), blob: "lost"), .go)
+            if !areProbesCancelled { _ = health.failed(now: .seconds(seconds), blob: "lost") }
+            equal(health.admit(now: .seconds(seconds), blob: "good"), .go)
+            for blob in ["lost", "good"] {
+                equal(health.admit(now: .seconds(seconds), blob: blob), .refuse(.seconds(5)))
+            }
+        }
+    }
+
     @Test func aProbeThatNeverReportsDoesNotHoldTheCircuit() {
         var health = HostHealth(policy: policy)
         for _ in 0..<3 { _ = health.failed(now: .zero) }

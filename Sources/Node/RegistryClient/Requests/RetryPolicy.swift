@@ -50,10 +50,11 @@ package struct HostHealth: Sendable {
     private let policy: RetryPolicy
     private var circuit = Circuit.closed
     private var failures = 0
-    /// The blobs that were asked for since the last success. An open circuit lets each other blob through once, since a
-    /// repository may have lost some forms of a layer and still give another.
+    /// The blobs that were asked for since the last success or probe. An open circuit lets each other blob through once,
+    /// since a repository may have lost some forms of a layer and still give another.
     private var triedBlobs: Set<String> = []
     private static let maxTriedBlobs = 64
+    private var isMirror: Bool = false
     /// Saved retries, in hundredths.
     private var savings: Int
     /// Whether the host has answered a range request with the whole body.
@@ -75,14 +76,21 @@ package struct HostHealth: Sendable {
         case .closed: break
         case .open(let until):
             guard now >= until else { return .refuse(until - now) }
-            circuit = .probing(since: now)
+            beginProbe(of: blob, now: now)
         case .probing(let since):
             // A probe that never reported back (its task was cancelled) must not block the circuit for ever.
             guard now >= since + policy.circuitOpenTime else { return .refuse(since + policy.circuitOpenTime - now) }
-            circuit = .probing(since: now)
+            beginProbe(of: blob, now: now)
         }
         savings = min(savings + policy.budgetPercent, policy.budgetCap * 100)
         return .go
+    }
+
+    /// Gives every other blob a new try. Otherwise a form that is lost could take every probe, and keep readers from
+    /// one that has recovered. A mirror is not needed for that, and its tries cost readers time.
+    private mutating func beginProbe(of blob: String?, now: Duration) {
+        circuit = .probing(since: now)
+        if !isMirror { triedBlobs = blob.map { [$0] } ?? [] }
     }
 
     /// Notes that a blob was asked for. Returns whether it is new and within the limit.
@@ -114,6 +122,7 @@ package struct HostHealth: Sendable {
     /// cost readers time.
     package mutating func failed(now: Duration, isMirror: Bool = false, blob: String? = nil) -> Bool {
         failures += 1
+        self.isMirror = isMirror
         noteTried(blob)
         let pause: Duration = Backoff(
             first: policy.circuitOpenTime, limit: policy.circuitOpenTime * (isMirror ? 16 : 1)
