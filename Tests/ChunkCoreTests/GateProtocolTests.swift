@@ -21,6 +21,7 @@ import Testing
             .makeSnapshot(id: 1 << 40, like: .none), .makeSnapshot(id: 2, like: .snapshot(1 << 41)),
             .makeSnapshot(id: 3, like: .image(digest)),
             .makeSnapshot(id: 4, like: .image(digest), namespace: namespace), .removeSnapshot(id: .max),
+            .reserve([.init(blob: digest, index: digest)]), .requireReservations(true),
             .resumeFile(digest, right: digest), .findReads(blob: 3), .heartbeat(nextWithinMilliseconds: 3000),
             .snapshotUsage(id: 5), .beginFile(FileContent(digest: digest, size: 1 << 40), again: true),
             .listSnapshots(after: 6), .listBlocked, .removeLayers, .snapshotterHello(revision: 3), .keepPorts,

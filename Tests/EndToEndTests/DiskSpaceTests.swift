@@ -147,7 +147,7 @@ extension EndToEnd {
                 var time: Monotonic = .now
                 let isReached: Bool = try Wait.until(.seconds(120)) {
                     time = .now
-                    bytes = try node.gateBytes()
+                    bytes = Int(try node.stat().cacheBytes)
                     return bytes >= count << 20
                 }
                 try #require(isReached)

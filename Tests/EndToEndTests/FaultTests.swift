@@ -39,13 +39,13 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
-        @Test("a full disk: right bytes or EIO, and right bytes when there is room again")
+        @Test("a full disk without hydration: right bytes or EIO, and right bytes when there is room again")
         func fullDisk() throws {
             let images = try Images()
             let loop = try LoopFileSystem(.ext4, size: 96 << 20)
             var options = Node.Options()
             options.stateParent = loop.path
-            let node = try Node([images.registry], options)
+            let node = try Node([images.registry], options, without: [.hydration])
             let tree = try images.plainTree("tree", [("file", 32 << 20)])
             let reference = images.reference("full")
             try node.build(tree, to: reference)

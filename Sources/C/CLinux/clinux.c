@@ -58,6 +58,10 @@ int clinux_open_entry(int dirfd, const char *name, int flags, mode_t mode) {
     return openat(dirfd, name, flags | O_CLOEXEC | O_NOFOLLOW, mode);
 }
 int clinux_memfd(const char *name, uint32_t flags) { return memfd_create(name, flags); }
+int clinux_allocate(int fd, off_t offset, off_t length) {
+    return fallocate(fd, FALLOC_FL_KEEP_SIZE, offset, length);
+}
+
 int clinux_punch(int fd, off_t offset, off_t length) {
     return fallocate(fd, FALLOC_FL_PUNCH_HOLE | FALLOC_FL_KEEP_SIZE, offset, length);
 }

@@ -38,6 +38,8 @@ package enum PullOutcome: String, Codable, CaseIterable, Sendable {
     case undecided
     /// Only chunkd can provide the image, and it could not.
     case failed
+    /// The disk has no room for the image, even after eviction. containerd would need more.
+    case noSpace
     /// The image may be native, and chunkgate is unavailable, timed out or has no space.
     case nodeUnavailable
 }

@@ -62,7 +62,7 @@ package final class AgentMetrics: Sendable {
     /// Counters of the gate that may fall, and so are gauges here.
     private static let gauges: Set<GateProtocol.Counter> = [
         .blockedReaders, .oldestBlockedMilliseconds, .residentBytes, .snapshotTrash, .taintedImages,
-        .indexerAuthorities, .deviceFiles, .engineReason, .kernelDefect, .unsafeMounts,
+        .indexerAuthorities, .deviceFiles, .engineReason, .kernelDefect, .unsafeMounts, .reservedBytes,
     ]
 
     /// Number of registry hosts with series of their own. Further ones count as `other`.

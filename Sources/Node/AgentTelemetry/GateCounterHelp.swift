@@ -27,6 +27,7 @@ extension GateProtocol.Counter {
         case .staleDenied: "Reads denied at a takeover because they were not in the journal."
         case .mapFallbacks: "Residency maps found damaged."
         case .residentBytes: "Uncompressed bytes of resident chunks."
+        case .reservedBytes: "Disk space that is allocated for chunks that have not been downloaded yet."
         case .verifyFailures: "Chunks found damaged on disk."
         case .snapshotsMade: "Snapshot directories created."
         case .snapshotsRemoved: "Snapshot directories removed."

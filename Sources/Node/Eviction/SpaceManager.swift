@@ -31,16 +31,16 @@ package final class SpaceManager {
     /// Limit of the wait for another eviction, which may itself wait for the caller's image.
     private static let turnTimeout = Duration.seconds(10)
     /// Time until the next attempt after one that freed too little.
-    private static let pauseAfterNothing = Duration.seconds(30)
+    static let pauseAfterNothing = Duration.seconds(30)
     /// Bytes that are freed at once on a full disk: enough for the arena and the next few writes.
     private static let roomStep: UInt64 = 128 << 20
 
-    private let dependencies: ImageDependencies
-    private let evictor: Evictor
-    private let hydrator: Hydrator
+    let dependencies: ImageDependencies
+    let evictor: Evictor
+    let hydrator: Hydrator
     private let spools: SpoolTable
     private let shrinkMirror: Shrink
-    private let directory: String
+    let directory: String
     package nonisolated let downloads: SpaceBudget
     package let duplicates: DuplicateChunks
     /// A change applies with the next maintenance.
@@ -51,11 +51,10 @@ package final class SpaceManager {
     package private(set) var isSpaceLow = false
     /// Whether the last attempt to make room for a write found nothing to remove.
     private var isWriteRefused: Bool = false
-    /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
-    package private(set) var tooLarge: [Digest: UInt64] = [:]
+    var reservations = ReservationState()
     /// After an eviction that freed too little: until when another is pointless, and whether space was scarce then.
     private var pause: (until: ContinuousClock.Instant, wasScarce: Bool)?
-    private var isEvicting: Bool = false
+    var isEvicting: Bool = false
     /// The size of the gate's cache at the last maintenance.
     private var cachedBytes: UInt64 = 0
     /// When the last pull ended, which may have left layers for its next try.
@@ -92,9 +91,7 @@ package final class SpaceManager {
         }
     }
 
-    /// Evicts unused caches while too little space is free, or will be after the running downloads. Images in use stay
-    /// and can be read, which may take more space until chunkgate refuses to write. Below `quota.minFree`, with nothing
-    /// to evict, `rationSpace` limits hydration.
+    /// Evicts unused caches while too little space is free, or will be after the running downloads. Images in use stay.
     package func keepFree() async {
         guard !isEvicting else { return }
         // The disk's figures do not show whether a write would be refused again.
@@ -115,12 +112,13 @@ package final class SpaceManager {
     }
 
     /// Evicts unused caches for the running downloads and `bytes` more, before they are written. It refuses nothing.
-    package func prepare(for bytes: UInt64 = 0, isPreheat: Bool = false) async {
+    /// - Parameter reserved: bytes that were allocated a moment ago, and may be the reason why space is short.
+    package func prepare(for bytes: UInt64 = 0, afterReserving reserved: UInt64 = 0, isPreheat: Bool = false) async {
         guard await outlook(adding: bytes)?.excess ?? 0 > 0, await beginEvicting() else { return }
         defer { isEvicting = false }
         guard let outlook: Outlook = await outlook(adding: bytes), outlook.excess > 0 else { return }
         // The kubelet would evict pods, which costs more than fetching a recently used image again.
-        let isUrgent: Bool = outlook.isScarce && !outlook.isLow && !isPreheat
+        let isUrgent: Bool = outlook.isScarce && outlook.free + reserved >= outlook.marks.minimum && !isPreheat
         guard isUrgent || !isPaused(outlook) else { return }
         await tolerating("cannot evict caches") { try await evict(outlook, adding: bytes) }
         guard isUrgent, let left: Outlook = await self.outlook(adding: bytes), left.isScarce else { return }
@@ -134,7 +132,7 @@ package final class SpaceManager {
     }
 
     /// Waits for another eviction, and sets `isEvicting`. False if that takes too long.
-    private func beginEvicting() async -> Bool {
+    func beginEvicting() async -> Bool {
         let deadline: ContinuousClock.Instant = .now + Self.turnTimeout
         while isEvicting {
             guard ContinuousClock.now < deadline, (try? await Task.sleep(for: .milliseconds(20))) != nil else {
@@ -179,7 +177,7 @@ package final class SpaceManager {
     }
 
     /// For optional data, only unused images are evicted, and never what a download can resume from.
-    private func evictImages(ifThatFrees bytes: UInt64) async throws {
+    func evictImages(ifThatFrees bytes: UInt64) async throws {
         let unused: [GarbageItem] = try await evictor.collect(.free(bytes), dryRun: true)
         guard unused.reduce(0, { $0 + $1.freedBytes }) >= bytes else { return }
         _ = try await evictor.collect(.free(bytes), dryRun: false)
@@ -200,22 +198,26 @@ package final class SpaceManager {
         return download
     }
 
-    /// Makes room for the hydration of an image, which begins after a delay, and frees its duplicate chunks.
-    package func noteOpened(_ image: Digest, _ blobs: [BlobParts], isPreheat: Bool) {
+    /// Frees the duplicate chunks of an image, and reserves its space if the request has not.
+    package func noteOpened(_ image: Digest, _ blobs: [BlobParts]) {
         duplicates.share(blobs)
         guard hydrator.jobs[image] != nil else { return }
-        Task { await prepare(isPreheat: isPreheat) }
+        Task { await reserve(forHydrationOf: image) }
     }
 
     /// The bytes that retention may add without causing an eviction, even after the running downloads.
     package func roomForRetention() async -> UInt64 {
         guard !isSpaceLow, let space: FileSystemSpace = await space() else { return 0 }
-        var room: UInt64 = SpaceRation.room(in: space)
+        var room: UInt64 = Self.room(in: space)
         room -= min(room, downloads.unwritten(on: space))
         if let outlook: Outlook = await outlook() {
             room = min(room, outlook.expected - min(outlook.expected, outlook.marks.stop))
         }
         return quota.highWaterBytes > 0 ? min(room, quota.lowWaterBytes - min(quota.lowWaterBytes, cachedBytes)) : room
+    }
+
+    private static func room(in space: FileSystemSpace) -> UInt64 {
+        space.free - min(space.free, SpaceLedger.leastFree(of: space.total))
     }
 
     /// The free space now, and once the running downloads have ended.
@@ -262,23 +264,8 @@ package final class SpaceManager {
         if left == 0 { pause = nil }
     }
 
-    /// While space is short, lets only those mounted images be completed that fit. A plain pull would have written them
-    /// too, and an incomplete image depends on a registry that may delete it.
-    package func rationSpace() async {
-        guard isSpaceLow else { return tooLarge = [:] }
-        guard let space: FileSystemSpace = await space(),
-            let images = await tolerating("cannot list images", { try await dependencies.gate.list() }), isSpaceLow
-        else {
-            return
-        }
-        let hydrating: [GateProtocol.ImageInfo] = images.filter { hydrator.jobs[$0.manifest] != nil }
-        tooLarge = SpaceRation.tooLarge(hydrating, room: isWriteRefused ? 0 : SpaceRation.room(in: space))
-        let fitting: [GateProtocol.ImageInfo] = hydrating.filter { tooLarge[$0.manifest] == nil }
-        dependencies.fetchQueue.post(.holdHydration(except: Set(fitting.compactMap { hydrator.jobs[$0.manifest] })))
-    }
-
     /// Removes pieces and layers that pulls have left. Returns whether there were any.
-    private func dropLeftovers() async -> Bool {
+    func dropLeftovers() async -> Bool {
         let hadPieces = spools.dropUnused()
         return await evictor.removeSpareLayers() > 0 || hadPieces
     }
@@ -305,7 +292,8 @@ package final class SpaceManager {
         } catch { setSpaceLow("a write did not fit: \(error)") }
         isWriteRefused = true
         pause = (.now + Self.pauseAfterNothing, wasScarce: true)
-        await rationSpace()
+        // A file system without fallocate(2) may no longer have what the gate has promised.
+        reservations.covered = []
         return isDropped
     }
 
@@ -326,17 +314,11 @@ package final class SpaceManager {
     /// Makes room for a download that a mount waits for, so that it does not fail after hours. Throws if the disk
     /// cannot hold it. The quota is restored later, as after any pull.
     package func makeRoom(for bytes: UInt64, of name: String) async throws {
-        func lacking() async -> UInt64 { await space().map { bytes - min(bytes, SpaceRation.room(in: $0)) } ?? 0 }
+        func lacking() async -> UInt64 { await space().map { bytes - min(bytes, Self.room(in: $0)) } ?? 0 }
         guard await lacking() > 0 else { return }
         _ = await dropLeftovers()
-        _ = await shrinkMirror(await lacking(), .zero)
         let short: UInt64 = await lacking()
-        let unused: [GarbageItem] = try await evictor.collect(.bytes(short), dryRun: true)
-        var evictable: UInt64 = unused.reduce(0) { $0 + $1.freedBytes }
-        if evictable >= short {
-            // This frees less than estimated if the download keeps files of the evicted images.
-            evictable = try await evictor.collect(.bytes(short), dryRun: false).reduce(0) { $0 + $1.freedBytes }
-        }
+        let evictable: UInt64 = try await evictAnything(short)
         guard evictable >= short else {
             throw AgentError(
                 .gateRefused,
@@ -346,6 +328,25 @@ package final class SpaceManager {
         }
     }
 
+    /// Frees these bytes, however recently the caches were used. No image is evicted if all of them would free too little.
+    /// Returns the bytes that were freed, or that could be.
+    func evictAnything(_ bytes: UInt64) async throws -> UInt64 {
+        if bytes == 0 { return 0 }
+        let mirrored = await shrinkMirror(bytes, .zero)
+        guard mirrored < bytes else { return mirrored }
+        let policy = EvictionPolicy.bytes(bytes - mirrored)
+        let unused = try await evictor.collect(policy, dryRun: true)
+        // An image that was unmounted before it was complete still has its reservation, which the estimate omits.
+        let unmounted = unused.map(\.manifestDigest).filter { !evictor.table.retained.contains($0) }
+        let reserved = min(
+            unmounted.reduce(0) { $0 + absentBytes(of: $1) },
+            try await dependencies.gate.counters()[.reservedBytes] ?? 0)
+        let estimate = unused.reduce(mirrored + reserved) { $0 + $1.freedBytes }
+        guard estimate >= bytes else { return estimate }
+        // This frees less than estimated if the download keeps files of the evicted images.
+        return try await evictor.collect(policy, dryRun: false).reduce(mirrored) { $0 + $1.freedBytes }
+    }
+
     /// The bytes to free before `bytes` can be written, and the setting that requires it. Nil if they fit.
     private func shortfall(for bytes: UInt64, besides others: UInt64) async throws -> (bytes: UInt64, setting: String)?
     {
@@ -353,7 +354,8 @@ package final class SpaceManager {
         let disk: UInt64 = downloads.shortfall(forPreheating: bytes, others: others, on: try await measure())
         var cache: UInt64 = 0
         if quota.highWaterBytes > 0 {
-            let wanted: UInt64 = (try await dependencies.gate.counters()[.residentBytes] ?? 0) + bytes + others
+            let counters = try await dependencies.gate.counters()
+            let wanted: UInt64 = (counters[.residentBytes] ?? 0) + (counters[.reservedBytes] ?? 0) + bytes + others
             cache = wanted - min(wanted, quota.highWaterBytes)
         }
         if disk == 0, cache == 0 { return nil }
@@ -367,7 +369,6 @@ package final class SpaceManager {
         guard isLow != isSpaceLow else { return }
         isSpaceLow = isLow
         dependencies.metrics.diskLow.set(isLow ? 1 : 0)
-        if !isLow { dependencies.fetchQueue.post(.holdHydration(except: nil)) }
         guard let reason else { return dependencies.logger.info("there is enough space on the disk again") }
         dependencies.logger.error(
             "the disk is full or nearly so, and no image can be removed: cached chunks can be read, and only images that fit are hydrated",

@@ -162,9 +162,9 @@ package final class ImageService: Sendable {
             "cannot read chunkgate's counters", { try await dependencies.gate.counters() })
         {
             dependencies.metrics.mirror(counters)
-            await space.keepQuota(resident: counters[.residentBytes] ?? 0)
+            await space.maintainReservations()
+            await space.keepQuota(resident: (counters[.residentBytes] ?? 0) + (counters[.reservedBytes] ?? 0))
             await space.keepFree()
-            await space.rationSpace()
         }
         await evictor.kept.tell()
         await sweeper.sweepIfDue(evictor)

@@ -355,6 +355,7 @@ final class FakeGate: Sendable {
                     }
                 }
                 return [(.blocked(waits), true)]
+            case .reserve, .requireReservations: return [Self.refusal(0, "")]
             case .keepImages where files.isEmpty: return [Self.refusal(EINVAL, "an earlier chunkgate")]
             case .keepImages:
                 if state.withheld != nil { state.withheld = files.last }

@@ -69,6 +69,8 @@ int clinux_open_entry(int dirfd, const char *name, int flags, mode_t mode);
 int clinux_memfd(const char *name, uint32_t flags);
 #define CLINUX_MFD_CLOEXEC 1u
 #define CLINUX_MFD_ALLOW_SEALING 2u
+// fallocate(2). Unlike posix_fallocate(3), it never falls back to writing zeros.
+int clinux_allocate(int fd, off_t offset, off_t length);
 // Frees the memory of a memfd's pages. They read as zeros from then on, in mappings too (fallocate(2)).
 int clinux_punch(int fd, off_t offset, off_t length);
 // flock(2), exclusive, without waiting (in Swift the name belongs to a structure).

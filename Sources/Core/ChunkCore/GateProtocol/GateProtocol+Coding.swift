@@ -12,6 +12,8 @@ extension GateProtocol {
         case removeLayers = 33
         case openNamed, extendDeadline, beginFile, checkChain, openPull, keepImages, findLayer, addLayer, mountLayers,
             mapLayers, awaitDeletion, endPull, resumeFile, removeRecord
+        case reserve = 54
+        case requireReservations
         // 48, 49 and 52 are retired.
         case findReads = 50
         case findLease
@@ -148,6 +150,13 @@ extension GateProtocol {
             out.string(lease.namespace)
             out.string(lease.id)
         case .keepImages: out = header(.keepImages, number)
+        case .reserve(let keys):
+            out = header(.reserve, number)
+            out.integer(UInt32(keys.count))
+            for key in keys { for digest in [key.blob, key.index] { out.digest(digest) } }
+        case .requireReservations(let areRequired):
+            out = header(.requireReservations, number)
+            out.integer(UInt32(areRequired ? 1 : 0))
         case .findLayer(let manifest, let chain):
             out = header(.findLayer, number, manifest)
             out.digest(chain)
@@ -239,6 +248,13 @@ extension GateProtocol {
         case .removeRecord: request = .removeRecord(process: try reader.u32(), try reader.record())
         case .findLease: request = .findLease(process: try reader.u32(), try reader.lease())
         case .keepImages: request = .keepImages
+        case .reserve:
+            let count = try reader.u32()
+            guard count <= Limits.maxFilesPerModel else { throw .badValue(field: "blob count") }
+            var keys: [ResidencyMap.Key] = []
+            for _ in 0..<count { keys.append(.init(blob: try reader.sha256(), index: try reader.sha256())) }
+            request = .reserve(keys)
+        case .requireReservations: request = .requireReservations(try reader.flag("required"))
         case .findLayer: request = .findLayer(manifest: try reader.sha256(), chain: try reader.sha256())
         case .addLayer:
             let (manifest, chain): (Digest, Digest) = (try reader.sha256(), try reader.sha256())

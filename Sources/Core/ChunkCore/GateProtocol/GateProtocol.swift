@@ -30,6 +30,8 @@ package enum GateProtocol {
     package static let heartbeatRevision: UInt32 = 3
     /// The slot number of a fill that used no slot (`copy`).
     package static let noSlot: UInt32 = .max
+    /// The answer to `reserve` for blobs that even an empty disk could not hold.
+    package static let exceedsDisk: UInt64 = .max
 
     /// A chunk of a blob that the gate has opened. The gate chooses the blob handles, which are valid for one
     /// connection.
@@ -235,6 +237,8 @@ package enum GateProtocol {
         case unsafeMounts = 47
         /// Bytes that chunkgate has freed because containerd removed snapshots.
         case releasedBytes = 48
+        /// Disk space that is allocated for absent chunks.
+        case reservedBytes = 54
         // 49 to 51 are retired.
         /// Failed steps after which the worker continued.
         case toleratedErrors = 52
@@ -329,6 +333,11 @@ package enum GateProtocol {
         case openPull(manifest: Digest)
         /// Keep the images in the descriptor's list when containerd removes them. → `reply`
         case keepImages
+        /// Allocate disk space for the absent chunks of these blobs, if all fit. → `reply`, value = the bytes that have to
+        /// be freed first: 0 if it is done, or `exceedsDisk`
+        case reserve([ResidencyMap.Key])
+        /// Whether chunksnap may take a stored image only if its space can be reserved. → `reply`
+        case requireReservations(Bool)
         /// Whether an image provides the layer with this chain ID. Its layers then stay for the pull. → `reply`, or ENOENT
         case findLayer(manifest: Digest, chain: Digest)
         /// Make the file system of a layer. → `reply`; ENOENT when the layer, or one below it, is missing

@@ -1,6 +1,7 @@
 import ChunkCore
 import Glibc
 import LinuxSystem
+import Synchronization
 
 /// The connection of one chunkd.
 final class Session: Sendable {
@@ -183,7 +184,7 @@ struct AgentServer: Sendable {
         case .heartbeat(let milliseconds): gate.deadlines.noteHeartbeat(nextWithin: Int(milliseconds))
         case .hello: return false
         case .openImage, .openNamed, .openOCIImage, .closeImage, .list, .verify, .removeImage, .removeLayers,
-            .bootstrapFile, .openPull, .keepImages:
+            .bootstrapFile, .openPull, .keepImages, .reserve:
             let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
                 gate.images.carryOut(request, number, files, maxBlobs: maxBlobs) {
                     gate.containerImages.refusal(of: request)
@@ -192,6 +193,9 @@ struct AgentServer: Sendable {
             if !isQueued { refuseForNow(number) }
         case .beginLayer, .beginFile, .resumeFile, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer:
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
+        case .requireReservations(let areRequired):
+            gate.images.reservations.areRequired.store(areRequired, ordering: .relaxed)
+            outbox.send(.done(), number: number)
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }

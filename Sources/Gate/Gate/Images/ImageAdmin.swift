@@ -15,6 +15,7 @@ final class ImageAdmin: Sendable {
     let pulls: Pulls
     let builds: BootstrapBuilds
     let cleanups: Cleanups
+    let reservations: Reservations
     /// Sync large models before they are mounted.
     let syncs: SerialQueues<Digest> = SerialQueues("model-syncs", threads: 4, capacity: 256)
     private let syncer: Syncer
@@ -26,6 +27,7 @@ final class ImageAdmin: Sendable {
         (self.store, self.blobs, outbox, log) = (store, blobs, context.outbox, context.log)
         self.syncer = syncer
         cleanups = Cleanups(turn: turn)
+        reservations = Reservations(store: store, blobs: blobs)
         taints = Taints(store: store, counters: context.counters, log: log)
         mounts = ImageMounts(
             store: store, blobs: blobs, engine: engine, syncer: syncer, counters: context.counters, log: log)
@@ -99,6 +101,8 @@ final class ImageAdmin: Sendable {
             let isQuestion: Bool =
                 switch request {
                 case .openNamed, .openImage, .removeImage: files.isEmpty && error.code == .notFound
+                // containerd may have just removed the image.
+                case .reserve: error.errno == ENOENT
                 default: false
                 }
             if error.code != .busy, !isQuestion {
@@ -149,6 +153,7 @@ final class ImageAdmin: Sendable {
             try store.withheld.replace(
                 with: files.count > 1 ? StoreFiles.digests(in: files[1]) : store.withheldImages())
             outbox.send(.done(), number: number)
+        case .reserve(let keys): try reservations.reserve(keys) { [outbox] in outbox.send($0, number: number) }
         case .closeImage(let digest):
             try mounts.unmount(digest)
             outbox.send(.done(), number: number)

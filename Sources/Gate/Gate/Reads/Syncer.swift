@@ -98,7 +98,11 @@ final class Syncer: Sendable {
     func sync(_ open: OpenBlob, isPaced: Bool = false) {
         do throws(StoreError) {
             if isPaced { try open.blob.writeBack { !state.withLock { $0.isHurried } } }
-            if try open.blob.sync() == .fullyCached { markFullyCached(open) }
+            switch try open.blob.sync() {
+            case .fullyCached: markFullyCached(open)
+            case .postponed: wrote(complete: false)
+            case .clean, .synced: break
+            }
         } catch {
             counters.add(.syncErrors)
             // chunkd takes all chunks that it brought for resident, so it must hear which ones are gone.

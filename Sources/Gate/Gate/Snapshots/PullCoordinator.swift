@@ -90,6 +90,7 @@ final class PullCoordinator: Sendable {
             try close(digest)
         case .findLayer(let manifest, let chain):
             try refuseWithheld(manifest)
+            try requireSpace(forNewPullOf: manifest)
             try layers.find(chain, of: manifest, after: results)
         case .endPull(let manifest): images.pulls.abandon(manifest)
         case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids, after: results)))
@@ -108,6 +109,14 @@ final class PullCoordinator: Sendable {
         throw StoreError(.notFound, "image \(digest) is withheld", errno: ENOENT)
     }
 
+    /// chunkd has reserved the space of the pulls that it has opened. Any other begins from a whole image.
+    private func requireSpace(forNewPullOf digest: Digest) throws(StoreError) {
+        guard images.store.pulls.table.withLock({ $0[digest] == nil }),
+            let image = tolerating("cannot load an image", expecting: [ENOENT], { try images.blobs.load(digest) })
+        else { return }
+        try images.reservations.require(for: image)
+    }
+
     private func requireNative(_ digest: Digest) throws(StoreError) {
         _ = try images.store.records.path(of: digest)
         guard try images.store.records.ociRecord(of: digest) == nil else {
@@ -123,6 +132,7 @@ final class PullCoordinator: Sendable {
         guard mount else { return info }
         if !images.mounts.isMountedForContainers(digest) {
             if !info.mounted { try refuseWithheld(digest) }
+            try images.reservations.require(for: image)
             try images.mounts.mount(image, forContainers: true, after: results)
             info = try images.reports.info(image)
             outbox.send(.image(info))

@@ -44,6 +44,8 @@ final class Blob: Sendable {
     /// Number of chunks that are in the map on disk but not in the file. They are absent now, but an earlier mount may
     /// have read zeros.
     let missingChunks: Int
+    /// Whether this process has promised the space of its absent chunks: see `Reservations`.
+    let isPromised = Atomic<Bool>(false)
 
     private let index: File
     private let map: File
@@ -204,7 +206,8 @@ final class Blob: Sendable {
     /// Writes a verified chunk and makes it resident in memory. `sync` makes it durable.
     func write(_ chunk: borrowing VerifiedChunk, at number: Int) throws(StoreError) {
         let failures = try beginWrite()
-        try DiskFloor.check(data, path, for: chunk.bytes.count)
+        // A write into reserved space takes nothing from others.
+        if try unallocatedBytes() > 0 { try DiskFloor.check(data, path, for: chunk.bytes.count) }
         do throws(SystemError) {
             try data.writeAll(chunk.bytes, at: boundaries.range(of: number).lowerBound)
         } catch { throw DiskFloor.explain(error, data, path, "write chunk \(number) of blob \(key.blob)") }
@@ -353,6 +356,8 @@ final class Blob: Sendable {
     /// The result of a sync.
     enum SyncResult: Equatable, Sendable {
         case clean, synced
+        /// The data was synced, but the disk has no room for the map. The chunks stay, and the next sync records them.
+        case postponed
         /// The blob was synced and is now complete on disk: its mark may go.
         case fullyCached
     }
@@ -366,17 +371,24 @@ final class Blob: Sendable {
 
     private func syncAlone() throws(StoreError) -> SyncResult {
         guard let snapshot = durable.withLock({ state in takeSnapshot(&state) }) else { return .clean }
+        var isDataSynced = false
         do throws(SystemError) {
             try data.dataSync()
             // Before the first map the index is synced, too. A blob whose index did not survive a power cut starts
             // over, with or without a map.
             if snapshot.sequence == 1 { try index.dataSync() }
+            isDataSynced = true
             // The map is opened for writing only now, so that resident chunks are served from a read-only disk too.
             let map = try File(path: "/proc/self/fd/\(map.descriptor)", flags: O_RDWR)
             try map.writeAll(snapshot.encodeBank(), at: snapshot.bankOffset)
             try map.dataSync()
         } catch {
-            throw noteFailedSync(error)
+            // btrfs needs a new block to overwrite the map. A map that lags behind is safe, but one that is ahead is not.
+            guard isDataSynced, [ENOSPC, EDQUOT].contains(error.errno), !durable.withLock({ $0.isMapAhead }) else {
+                throw noteFailedSync(error)
+            }
+            durable.withLock { $0.dirtyBytes += 1 }
+            return .postponed
         }
         return durable.withLock { state in
             // The map on disk still has a chunk that was found damaged meanwhile. It must not come back from there.

@@ -93,6 +93,7 @@ final class GateCore: Sendable {
         try admin.start()
         try images.builds.start()
         try images.cleanups.start()
+        try images.reservations.start()
         try images.syncs.start()
         try searches.start()
         try layers.start()
@@ -148,6 +149,7 @@ final class GateCore: Sendable {
         out[.toleratedErrors] = ToleratedErrors.count + supervisorErrors.count
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)
         out[.residentBytes] = blobs.all.reduce(0) { $0 + $1.blob.residentBytes }
+        out[.reservedBytes] = images.reservations.unwrittenBytes
         return out
     }
 

@@ -2,6 +2,7 @@ import AgentTelemetry
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Eviction
 import Fetching
 import HTTPTransfer
 import ImageState
@@ -130,6 +131,7 @@ final class PullHandler: Sendable {
             if facts.isNative {
                 images.containers.log(PullPlan(facts), name, manifest.digest)
                 _ = try await images.opener.open(manifest, name: name, mount: true)
+                try await images.space.requireReservation(of: manifest.digest, named: name)
             } else if request.chain != nil {
                 // containerd has snapshots of these layers, so they cannot be left to it.
                 _ = try await images.opener.open(try manifest.with(layersOf: request), name: nil, mount: true)
@@ -259,6 +261,12 @@ final class PullHandler: Sendable {
     private func result(
         after error: any Error, _ kind: PullPlan.Failure.Kind, _ request: ContainerPullRequest, _ reference: Reference
     ) async -> Result {
+        // A reservation was refused. containerd would only fill the disk.
+        if let refusal = error as? ControlError, refusal.code == .noSpace {
+            report(refusal, request, .failed)
+            metrics.pulls.abandon(reference.canonical, request.manifestDigest)
+            return Result(outcome: .noSpace, error: refusal)
+        }
         if DockerHub.aliases.contains(reference.registry), (error as? RegistryError)?.code == .rateLimited {
             dockerHubLimitedUntil.withLock { $0 = .now + Self.rateLimitPause }
         }

@@ -56,11 +56,9 @@ struct BulkJobs {
         setHydrationRate(hydrationRate)
     }
 
-    /// About the bytes that hydration and prefetches have yet to write. A blob of several jobs counts once.
+    /// About the bytes that prefetches have yet to write. A blob of several jobs counts once.
     func unwritten(_ blobTable: FetchBlobTable) -> UInt64 {
-        let running = (jobs + resting.all).filter {
-            $0.kind == .prefetch || $0.kind == .hydration && hydrationAllowed?.contains($0.id) != false
-        }
+        let running = (jobs + resting.all).filter { $0.kind == .prefetch }
         return Set(running.flatMap(\.portions).map(\.blob)).reduce(0) { sum, blob in
             let entry = blobTable[blob]
             guard entry.handle != nil, entry.chunkCount > 0 else { return sum }

@@ -189,7 +189,7 @@ package struct ImageOpener {
         dependencies.fetchQueue.post(.shared(manifest.keys))
         hydrator.start(manifest.digest)
         recorder.addLocations(blobs)
-        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
+        space.noteOpened(manifest.digest, blobs)
         return (manifest, opened.info)
     }
 
@@ -300,6 +300,9 @@ package struct ImageOpener {
                 let isComplete: Bool = opened.info.blobs.allSatisfy { $0.residentCount == $0.chunkCount }
                 replayer.replay(lookup, manifest, blobs, isComplete: isComplete, isSpaceLow: space.isSpaceLow)
             }
+            if mount, manifest.request.inheritedLayers == nil {
+                await space.reserve(forHydrationOf: manifest.digest, isRequested: true)
+            }
             return opened.info
         } catch {
             lookup?.cancel()
@@ -320,7 +323,7 @@ package struct ImageOpener {
         hydrator.start(manifest.digest)
         if hydrator.requestedForContainers.contains(manifest.digest) { hydrator.hasten(manifest.digest) }
         recorder.addLocations(blobs)
-        space.noteOpened(manifest.digest, blobs, isPreheat: manifest.request.isPreheat)
+        space.noteOpened(manifest.digest, blobs)
         kind.guideReadAhead()
     }
 
@@ -366,6 +369,10 @@ package struct ImageOpener {
     ) {
         let blobs: [BlobParts] = try await prepare(image.manifest, mount: mount, isNew: true)
         let files: [File] = if let documents { documents } else { try await kinds.of(image.manifest).documents() }
+        // Before the gate has the pull, since chunksnap may then take its layers at any time.
+        if image.manifest.request.inheritedLayers != nil {
+            try await space.reserve(forPullOf: image.manifest.request.reference.name, blobs)
+        }
         return (
             try await space.inGate { try await image.open(in: dependencies.gate, files, blobs, mount: mount) }, blobs
         )

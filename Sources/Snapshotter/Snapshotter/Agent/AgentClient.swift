@@ -12,6 +12,8 @@ struct AgentClient: Sendable {
         case mounted
         /// containerd has to unpack the image.
         case oci
+        /// The disk has no room for the image, so containerd must not unpack it either.
+        case noSpace
         /// The image is one of chunkd's and cannot be mounted now, or it is not yet known whether it is one. containerd
         /// has to try again.
         case unavailable(String)
@@ -80,6 +82,7 @@ extension AgentClient.Answer {
             switch outcome {
             case .mounted: .mounted
             case .leftToContainerd: .oci
+            case .noSpace: .noSpace
             case .undecided: .undecided("chunkd cannot get its manifest: see its log")
             case .failed, .nodeUnavailable: .unavailable("chunkd cannot mount it now: see its log")
             }

@@ -78,6 +78,10 @@ package struct SnapshotError: Error, Equatable, Sendable, CustomStringConvertibl
         case unavailable
     }
 
+    /// chunkd cannot reserve the space of an image.
+    static let noSpace = SnapshotError(
+        .unavailable, "no space left on this node's disk for the image, even after eviction: see chunkd's log")
+
     /// The client has left, so nothing has failed.
     static let cancelled: SnapshotError = SnapshotError(.unavailable, "the pull was cancelled")
 

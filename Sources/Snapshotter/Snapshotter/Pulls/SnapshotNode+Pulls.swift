@@ -63,6 +63,7 @@ extension SnapshotNode {
                 return .undecided(reason: "chunkd reports that it is mounted, but chunkgate has no such image")
             }
         case .oci: return .left
+        case .noSpace: throw .noSpace
         case .cancelled: throw .cancelled
         case .unavailable(let reason): throw SnapshotError(.unavailable, "image \(layer.manifest): \(reason)")
         case .undecided(let reason): return .undecided(reason: reason)
@@ -97,6 +98,7 @@ extension SnapshotNode {
         let name = lowest.map { "layer \($0) of image \(image.manifest)" } ?? "image \(image.manifest)"
         switch await fetch(image, from: lowest) {
         case .mounted: return
+        case .noSpace: throw .noSpace
         case .cancelled: throw .cancelled
         case .oci: throw SnapshotError(.unavailable, "chunkd no longer provides \(name): see its log")
         case .unavailable(let reason): throw SnapshotError(.unavailable, "\(name): \(reason)")

@@ -61,6 +61,7 @@ extension SnapshotService {
         if below.image == nil, LayerTarget(below.labels)?.manifest == target.manifest { return nil }
         do throws(SnapshotError) { return try await take(target) } catch {
             if error == .cancelled { return nil }
+            if error == .noSpace { throw error }
             // The parent came with another image, so containerd may be able to pull this one without chunkd.
             logger.warning(
                 "containerd unpacks an image that chunkd cannot mount",

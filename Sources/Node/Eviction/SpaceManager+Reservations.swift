@@ -1,0 +1,158 @@
+import ChunkCore
+import ControlAPI
+import FetchScheduling
+import Fetching
+import ImageState
+import LinuxSystem
+import Prefetching
+import Settings
+
+/// What the gate has reserved for hydration. A value.
+struct ReservationState {
+    /// The hydration jobs that have their space. An image gets a new job when its blobs change or the gate is replaced.
+    var covered: Set<UInt64> = []
+    /// The jobs that do not fit, with the time from which unused images may be evicted for them again.
+    var waiting: [UInt64: ContinuousClock.Instant] = [:]
+    /// Whether the fetch engine runs only the covered jobs.
+    var isHolding: Bool = false
+    /// The connection on which the gate was last told whether images need a reservation, and what it was told.
+    var told: (connection: UInt64, areRequired: Bool)?
+}
+
+// A mounted image is hydrated only into space that the gate has allocated: docs/operate/storage.md, "Reserved space".
+extension SpaceManager {
+    /// Limit of the wait for the space of removed files, which is free only when every process has closed them.
+    private static let releaseTimeout = Duration.seconds(5)
+
+    /// Mounted images that are not completed because the disk has no room for them, with the bytes that they lack.
+    package var tooLarge: [Digest: UInt64] {
+        if reservations.waiting.isEmpty { return [:] }
+        return hydrator.jobs.filter { reservations.waiting[$0.value] != nil }
+            .reduce(into: [:]) { $0[$1.key] = absentBytes(of: $1.key) }
+    }
+
+    /// The bytes that were absent when the gate last described the image.
+    func absentBytes(of image: Digest) -> UInt64 {
+        (evictor.table.states[image]?.info.blobs ?? []).reduce(0) {
+            $0 + $1.rawSize - min($1.rawSize, $1.residentBytes)
+        }
+    }
+
+    // MARK: - Pulls for containers
+
+    /// Reserves the space of an OCI image's layers, before the gate provides them. Throws `noSpace` if they do not fit.
+    package func reserve(forPullOf name: String, _ blobs: [BlobParts]) async throws {
+        guard hydrator.settings.enabled, !blobs.isEmpty else { return }
+        let size = blobs.reduce(0) { $0 + $1.description.layout.index.rawSize }
+        // After an upgrade, the images of running containers come first.
+        await reserveForNewJobs()
+        let lacking = try await inGate { try await reserve(blobs.map(\.key), of: size, mayEvict: true) }
+        if lacking > 0 { throw refusal(of: name, size: size, lacking: lacking) }
+    }
+
+    /// Unmounts a native image that was just mounted for containers, and throws `noSpace`, unless its space is reserved.
+    /// A data set that is larger than the disk can only be meant to be read in part, and stays.
+    package func requireReservation(of image: Digest, named name: String) async throws {
+        guard hydrator.settings.enabled, let job = hydrator.jobs[image], !reservations.covered.contains(job),
+            let keys = evictor.table.states[image]?.keys
+        else { return }
+        let size = absentBytes(of: image)
+        let lacking = try await inGate { try await reserve(keys, of: size, mayEvict: false) }
+        guard lacking > 0, lacking != GateProtocol.exceedsDisk else { return }
+        await toleratingAbsence("cannot unmount an image") { try await evictor.close(image) }
+        throw refusal(of: name, size: size, lacking: lacking)
+    }
+
+    private func refusal(of name: String, size: UInt64, lacking: UInt64) -> ControlError {
+        let excess =
+            lacking == GateProtocol.exceedsDisk
+            ? "more than the disk holds" : "\(lacking >> 20 + 1) MiB more than can be freed"
+        return ControlError(
+            .noSpace, "not enough space for \(size >> 20 + 1) MiB, which is \(excess): \(name) in \(directory)",
+            hint: "free up space there, or use a larger disk")
+    }
+
+    // MARK: - Hydration
+
+    /// Reserves the space of an image that was mounted. One that does not fit stays mounted, and is not hydrated.
+    /// - Parameter isRequested: any cache may be evicted for it, even if it did not fit before.
+    package func reserve(forHydrationOf image: Digest, isRequested: Bool = false) async {
+        guard let job = hydrator.jobs[image], !reservations.covered.contains(job),
+            let keys = evictor.table.states[image]?.keys
+        else { return }
+        let mayEvict = isRequested || reservations.waiting[job] == nil
+        let lacking: UInt64? = await toleratingAbsence("cannot reserve space for an image") {
+            try await reserve(keys, of: absentBytes(of: image), mayEvict: mayEvict)
+        }
+        guard let lacking, !reservations.covered.contains(job) else { return }
+        let isEvictionDue = reservations.waiting[job].map { $0 < .now } ?? false
+        if lacking == 0 {
+            reservations.covered.insert(job)
+            reservations.waiting[job] = nil
+        } else if mayEvict || isEvictionDue {
+            reservations.waiting[job] = .now + Self.pauseAfterNothing
+        }
+        holdWaitingJobs()
+        if lacking > 0, isEvictionDue {
+            await toleratingAbsence("cannot evict images") { try await evictImages(ifThatFrees: lacking) }
+        }
+    }
+
+    /// Reserves for the images that were mounted without a request to this agent, and tries those again that did not fit.
+    package func maintainReservations() async {
+        let areRequired = hydrator.settings.enabled
+        if let connection = dependencies.gate.current?.number,
+            reservations.told.map({ $0 == (connection, areRequired) }) != true
+        {
+            let isTold: Bool? = await toleratingAbsence("cannot tell chunkgate to require reservations") {
+                try await dependencies.gate.requireReservations(areRequired)
+                return true
+            }
+            if isTold == true { reservations.told = (connection, areRequired) }
+        }
+        let jobs = Set(hydrator.jobs.values)
+        reservations.covered.formIntersection(jobs)
+        reservations.waiting = reservations.waiting.filter { jobs.contains($0.key) }
+        await reserveForJobs { !reservations.covered.contains($0) }
+        holdWaitingJobs()
+    }
+
+    private func reserveForNewJobs() async {
+        await reserveForJobs { !reservations.covered.contains($0) && reservations.waiting[$0] == nil }
+    }
+
+    /// Those that lack least come first.
+    private func reserveForJobs(where isDue: (UInt64) -> Bool) async {
+        let due = hydrator.jobs.filter { isDue($0.value) }.keys.map { (absentBytes(of: $0), $0) }
+        for (_, image) in due.sorted(by: <) { await reserve(forHydrationOf: image) }
+    }
+
+    private func holdWaitingJobs() {
+        guard reservations.isHolding || !reservations.waiting.isEmpty else { return }
+        reservations.isHolding = !reservations.waiting.isEmpty
+        dependencies.fetchQueue.post(.holdHydration(except: reservations.isHolding ? reservations.covered : nil))
+    }
+
+    // MARK: - Allocation
+
+    /// Returns the bytes that are lacking, or 0 if the space is reserved.
+    /// - Parameter size: at least the bytes that this takes.
+    private func reserve(_ keys: [ResidencyMap.Key], of size: UInt64, mayEvict: Bool) async throws -> UInt64 {
+        var lacking = try await dependencies.gate.reserve(keys)
+        if lacking > 0, lacking != GateProtocol.exceedsDisk, mayEvict, await beginEvicting() {
+            defer { isEvicting = false }
+            _ = await dropLeftovers()
+            lacking = try await dependencies.gate.reserve(keys)
+            if lacking > 0, try await evictAnything(lacking) >= lacking {
+                let deadline = ContinuousClock.now + Self.releaseTimeout
+                repeat {
+                    try await Task.sleep(for: .milliseconds(50))
+                    lacking = try await dependencies.gate.reserve(keys)
+                } while lacking > 0 && .now < deadline
+            }
+        }
+        // No start waits for the eviction that restores `quota.minFree`.
+        if lacking == 0 { Task { await prepare(afterReserving: size) } }
+        return lacking
+    }
+}
