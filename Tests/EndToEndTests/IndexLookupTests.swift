@@ -111,12 +111,13 @@ extension EndToEnd {
         }
     }
 
-    @Suite("A node whose peers have an image needs only its manifest")
+    @Suite("A node whose peers have an image needs only its documents and samples")
     struct MetadataAmongPeers {
-        /// What the registry has answered to a node, other than with a challenge.
+        /// What the registry has answered to a node, other than with a challenge, a config or a sample.
         private func requests(of node: Int, _ cluster: Cluster) -> [Substring] {
             TemporaryDirectory.text(of: cluster.directory + "/registry.log").split(separator: "\n").filter {
                 $0.hasPrefix("10.77.0.\(10 + node) ") && $0.contains("/v2/test/") && !$0.contains("\" 401 ")
+                    && $0.firstMatch(of: #/blobs/.*" 20[06] (\d+) /#).map({ (Int($0.1) ?? .max) > 4096 }) != false
             }
         }
 
@@ -137,7 +138,7 @@ extension EndToEnd {
             try cluster.exec(node, "image", "rm", image)
         }
 
-        @Test("config, index and trace come from a peer, also one that shares base layers or has restarted")
+        @Test("index and trace come from a peer, also one that shares base layers or has restarted")
         func manifestOnly() throws {
             let cluster: Cluster = try Cluster(nodes: 2, without: [.hydration], hasPrivateRegistry: true)
             let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 2)
@@ -164,7 +165,8 @@ extension EndToEnd {
             let isFromPeer: Bool = try Wait.until(.seconds(30)) {
                 found = try start(image.oci, on: 2, cluster, trace: "absent")
                 try remove(image.oci, from: 2, cluster)
-                return !found.contains { $0.contains("/blobs/") }
+                // The manifest, and the listing in which there is no trace.
+                return found.count <= 2 && !found.contains { $0.contains("/blobs/") }
             }
             #expect(isFromPeer, "\(found)")
 

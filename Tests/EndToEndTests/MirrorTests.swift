@@ -108,7 +108,6 @@ extension EndToEnd {
             await #expect(throws: (any Error).self) { _ = try await runtimes[0].pull(image.oci) }
             await #expect(throws: (any Error).self) { try await pull(0, with: "wrong") }
             try await pull(0, with: password)
-            try loseLargeBlobs(cluster)
             await #expect(throws: (any Error).self) { _ = try await runtimes[1].pull(image.oci) }
             await #expect(throws: (any Error).self) { try await pull(1, with: "wrong") }
             #expect(try cluster.stat(2).mirror?.bytesFromPeers == 0)

@@ -116,6 +116,8 @@ import Testing
     }
 
     private func expectAPeerGives(_ image: PushedImage, to node: MirrorRig) async throws {
+        let id: WireID = PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id
+        try #require(await Wait.eventually(.seconds(20)) { node.cluster?.knowsCompleteCopy(of: id) == true })
         let found = try await node.blob(1, of: image, authorization: MirrorRig.good)
         #expect(found.body == image.blobs[1])
         #expect(node.bytes(from: "peer") == UInt64(image.blobs[1].count) && node.bytes(from: "registry") == 0)
@@ -148,7 +150,6 @@ import Testing
             try await nodes[0].pull(image, authorization: MirrorRig.good)
             #expect(try await nodes[1].manifest(image).head.status == 401)
             #expect(try await nodes[1].manifest(image, authorization: MirrorRig.good).head.status == 200)
-            try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             try await expectAPeerGives(image, to: nodes[1])
             #expect(await Wait.eventually(.seconds(20)) { nodes[0].mirrorMetrics.sentToPeers.value == 1_000_000 })
             // A layer counts as image bytes, but not as chunks.
@@ -212,7 +213,6 @@ import Testing
 
             try #require(await nodes.areTogether(), "the nodes do not find each other again")
             #expect(try await nodes[1].manifest(image, authorization: MirrorRig.good).head.status == 200)
-            try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
             try await expectAPeerGives(image, to: nodes[1])
         }
     }

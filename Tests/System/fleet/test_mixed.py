@@ -9,8 +9,13 @@ from rig.fleet import Fleet
 from .scene import MEBIBYTE, Scene, equal
 
 
+def is_0_2(programs):
+    return " 0.2." in rig.run(f"{programs}/chunkd", "--version")
+
+
 def check_both_directions(scene, old, new):
-    for repository in ("app", "private/app"):
+    # Release 0.2.0 knows private images only by their manifests.
+    for repository in ("app",) if is_0_2(old.programs) else ("app", "private/app"):
         for first, second in ((old, new), (new, old)):
             image = scene.image(repository, scene.layer(6 * MEBIBYTE), scene.layer())
             scene.run(first, image)
@@ -23,7 +28,7 @@ def check_both_directions(scene, old, new):
 
 def check_at_once(scene, previous):
     # Release 0.2.0 divides a download only with its own kind.
-    groups = 2 if " 0.2." in rig.run(f"{previous}/chunkd", "--version") else 1
+    groups = 2 if is_0_2(previous) else 1
     for repository in ("app", "private/app"):
         layer = scene.layer(48 * MEBIBYTE)
         image = scene.image(repository, layer)

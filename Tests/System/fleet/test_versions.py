@@ -110,7 +110,7 @@ def test_lost_indexer(scene):
     scene.seed(first, image, is_started=False)
     with without_indexer(scene):
         equal(scene.run(second, image), ["lazy", "lazy"])
-    scene.check_not_downloaded(*image.layers, nodes=0)
+    scene.check_not_downloaded(*image.layers)
     lazy = second.control("explain", image.reference)["recentPull"]
     equal((full["method"], full["peerBytes"], lazy["method"]), ("full", 0, "lazy"))
     assert full["originBytes"] >= 5 * MEBIBYTE and lazy["peerBytes"] > lazy["originBytes"]
@@ -129,7 +129,7 @@ def test_no_index(scene):
         scene.fleet.restart(second)
     first.await_attestations(image)
     equal(scene.run(third, image), ["lazy"] * 3)
-    scene.check_not_downloaded(*image.layers)
+    scene.check_not_downloaded(*image.layers, nodes=2)
 
 
 def test_damaged_copy(scene):
