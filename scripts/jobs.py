@@ -187,6 +187,8 @@ LONG = [
     Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT, waits=True),
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT, waits=True)
       for version in ("1.7", "2.1")),
+    *(Job(f"histories-cluster-{version}", 1100, f"{HISTORIES} {version} --cluster --seconds 600 --keep-going", ROOT, waits=True)
+      for version in ("1.7", "2.1")),
     Job("histories-mirror-only", 400, f"{HISTORIES} 2.1 --mirror-only --seconds 300 --keep-going", ROOT),
     *(Job(f"contention{mode}-{version}", 480, f"{HISTORIES} {version}{option} --contention -k generated --seconds 420 --keep-going", ROOT)
       for version in ("1.7", "2.1") for mode, option in (("", ""), ("-mirror-only", " --mirror-only"))),

@@ -32,6 +32,7 @@ def pytest_addoption(parser):
     add("--replay", action="append", default=[], metavar="HISTORY", help="histories: run only these steps; repeatable")
     add("--mirror-only", action="store_true", help="histories: the node has no snapshotter")
     add("--contention", action="store_true", help="histories: add a disk that just fits, and a tenant with slow and huge images")
+    add("--cluster", action="store_true", help="histories: add peers and holders, copied metadata, slow links, frozen agents, full disks")
     add("--first", type=int, default=0, metavar="N", help="hub_histories: begin with history N")
     add("--report", default="", metavar="REGEX", help="hub_histories: only differences whose kind matches, such as 'wrong bytes'")
     add("--isolated", action="store_true", help=argparse.SUPPRESS)

@@ -3,7 +3,8 @@ from . import steps
 
 def pytest_generate_tests(metafunc):
     if "history" in metafunc.fixturenames:
-        given = {str(number): steps.parse(text) for number, text in enumerate(metafunc.config.option.replay, 1)} or steps.regressions()
+        options = metafunc.config.option
+        given = {str(number): steps.parse(text) for number, text in enumerate(options.replay, 1)} or steps.regressions(options.cluster)
         metafunc.parametrize("history", given.values(), ids=list(given))
 
 

@@ -12,9 +12,9 @@ from rig.containers import Disk
 EVICTION_PERCENT, KUBELET_SECONDS = 15, 10
 
 
-def is_delayed(seconds, on_overlayfs):
-    """The limit is below chunkd's timers of 30 s. A busy machine raises it, since it slows overlayfs down too."""
-    return seconds > 15 + 3 * on_overlayfs
+def is_delayed(seconds, on_overlayfs, limit=15):
+    """The default limit is below chunkd's timers of 30 s. A busy machine raises it, since it slows overlayfs down too."""
+    return seconds > limit + 3 * on_overlayfs
 
 
 def unshare_downloads(containerd):
@@ -63,6 +63,9 @@ class SmallDisk(Disk):
             if possible > file.tell():
                 os.posix_fallocate(file.fileno(), 0, possible)
             return os.fstat(file.fileno()).st_size >= size
+
+    def flood(self, left):
+        self.grow_filler(self.SIZE, left)
 
     def remove_filler(self):
         with contextlib.suppress(FileNotFoundError):

@@ -1,9 +1,10 @@
 """What a history has done so far, and which differences that allows. It predicts no result: those come from overlayfs."""
 
+import collections
 import enum
 from dataclasses import dataclass
 
-from .steps import INDEX_REQUESTS, Build, content_of, is_private, repository_of
+from .steps import FIRST_NODE, HOLDERS, INDEX_REQUESTS, Build, content_of, is_private, repository_of
 
 
 class Difference(enum.StrEnum):
@@ -16,14 +17,18 @@ class Difference(enum.StrEnum):
     UNFINISHED_PULL = "unfinished-pull"
     INTERRUPTED_PULL = "interrupted-pull"
     FALSE_CONFIG = "false-config"
+    FULL_DISK = "full-disk"
 
 
 # Not a difference: two runs on overlayfs could disagree too.
 RACE = "race"
+# What each holder may keep.
+BUDGET_KIBIBYTES = 12 << 10
 
 
 @dataclass
 class Pod:
+    node: str
     name: str
     build: Build
     # Why its repository does not serve it, or no longer does.
@@ -31,11 +36,29 @@ class Pod:
     # Whether the registry or the other mirror offered it these when its pull began.
     gets_manifest: bool
     gets_layers: bool
+    # The options of `copy`, if its image is one.
+    copy: tuple[str, ...] | None = None
     is_pulling: bool = True
     has_image: bool = False
     is_running: bool = False
     # The registry changed during its pull, or the image was removed meanwhile.
     has_raced: bool = False
+    # Another program had filled the node's disk at some time during its pull.
+    had_full_disk: bool = False
+    # Its pull could not foresee how long a probe would wait: the link has changed since, or its own `read` takes the link.
+    is_slowed: bool = False
+    # containerd may have unpacked its layers, or the indexer may have missed them.
+    may_lack_index: bool = False
+
+    @property
+    def depends_on_sources(self):
+        """Its pull may wait for an incomplete layer: one that a start would wait for too long, or that its repository lacks."""
+        return bool(self.build.kibibytes) or self.copy is not None
+
+    @property
+    def offered_layers(self):
+        """Those that its own repository or the other mirror may give it."""
+        return self.build.layers if self.gets_layers or self.has_raced else self.build.layers[:"base" in (self.copy or ())]
 
 
 class Facts:
@@ -45,24 +68,40 @@ class Facts:
         # What the other mirror has of a name: the build, and whether it has the layers.
         self.shared = {}
         self.held, self.pods = set(), {}
-        # The contents that have an index, and those that a pull could have brought to the node.
-        self.indexed, self.delivered = set(), set()
+        # The contents that have an index, those that anyone could download, and by node those that a pull could have brought.
+        self.indexed, self.public, self.delivered = set(), set(), collections.defaultdict(set)
         self.is_filled = False
+        # The options of each name that `copy` has made.
+        self.copies = {}
+        self.nodes, self.frozen, self.flooded = {FIRST_NODE}, set(), set()
+        # The KiB per second of all registries together, and the pod that was pulled or started last.
+        self.limit, self.last_used = None, None
 
     def is_possible(self, step):
         pod = self.pods.get(step.words[0]) if step.words else None
+        if step.verb == "join":
+            return step.node not in self.nodes and not self.frozen
+        if step.node and step.node not in self.nodes:
+            return False
         match step.verb:
+            case "copy":
+                # Junk must not replace a layer, nor a layer junk.
+                return step.words[0] in self.tags and repository_of(step.words[1]) not in map(repository_of, self.tags)
+            case "push":
+                return repository_of(step.words[0]) not in map(repository_of, self.copies)
+            case "retained":
+                return bool(pod and pod.has_image and self.must_be_retained(pod))
             case "pull":
                 return not pod and step.words[1] in self.tags
             case "share":
-                return step.words[0] in self.tags
+                return step.words[0] in self.tags and step.words[0] not in self.copies
             case "rotate":
                 return is_private(step.words[0])
             case "cancel":
                 return bool(pod and pod.is_pulling)
             case "start":
                 return bool(pod and pod.has_image and not pod.is_running)
-            case "read" | "stop":
+            case "read" | "probe" | "stop":
                 return bool(pod and pod.is_running)
             case "remove":
                 return bool(pod and pod.has_image)
@@ -77,14 +116,20 @@ class Facts:
                 self.tags[subject] = Build.of(step)
                 self.stored.add((repository_of(subject), self.tags[subject]))
                 self.indexed |= set(self.tags[subject].chain if "indexed" in step.words else ())
+                self.public |= set(() if is_private(subject) else self.tags[subject].chain)
                 self.race(lambda pod: pod.name == subject or pod.loss)
+            case "copy":
+                self.tags[step.words[1]], self.copies[step.words[1]] = self.tags[subject], step.words[2:]
             case "delete":
                 self.stored = {pair for pair in self.stored if pair[0] != subject}
                 self.lose(subject, Difference.DELETED_IMAGE)
             case "rotate":
                 self.lose(subject, Difference.REVOKED_CREDENTIALS)
             case "share":
-                self.shared[subject] = self.tags[subject], "layers" in step.words
+                chain = self.tags[subject].chain
+                given = chain if "layers" in step.words else chain[:"base" in step.words]
+                self.shared[subject] = self.tags[subject], given == chain
+                self.public |= set(given)
                 self.race(lambda pod: pod.name == subject or pod.loss)
             case "unshare":
                 self.race(lambda pod: pod.name in self.shared and (pod.loss or pod.build != self.tags[pod.name]))
@@ -94,7 +139,7 @@ class Facts:
             case "release":
                 self.held = set() if subject == "all" else self.held - {subject}
             case "pull":
-                self.pods[subject] = self.new_pod(step.words[1], step.words[2:])
+                self.pods[subject] = self.new_pod(step.words[1], step.words[2:], step.node)
             case "cancel":
                 self.pods[subject].is_pulling = False
             case "fill":
@@ -103,17 +148,50 @@ class Facts:
                 self.pods[subject].is_running = step.verb == "start"
             case "remove":
                 identity = self.pods[subject].build.identity
-                self.race(lambda pod: pod.build.identity == identity)
-                for pod in self.pods.values():
+                self.race(lambda pod: pod.node == step.node and pod.build.identity == identity)
+                for pod in self.pods_on(step.node):
                     pod.has_image &= pod.build.identity != identity
+        self.apply_to_nodes(step)
         self.race(self.has_rival)
         for pod in self.pods.values():
-            if (pod.gets_layers or pod.has_raced) and (pod.is_pulling or pod.has_image):
-                self.delivered |= {content_of(layer) for layer in pod.build.layers
-                                   if not layer.endswith(".false") and (layer not in self.held or content_of(layer) in self.indexed)}
+            if pod.is_pulling or pod.has_image:
+                self.delivered[pod.node] |= {
+                    content_of(layer) for layer in pod.offered_layers
+                    if not layer.endswith(".false") and (layer not in self.held or content_of(layer) in self.indexed)}
 
-    def new_pod(self, name, options):
+    def apply_to_nodes(self, step):
+        match step.verb, step.words:
+            case "join", _:
+                self.nodes.add(step.node)
+            case "freeze", _:
+                self.frozen.add(step.node)
+            case ("thaw", _) | ("restart", ("agent", *_)):
+                self.frozen.discard(step.node)
+            case "flood", _:
+                self.flooded.add(step.node)
+            case "unflood", _:
+                self.flooded.discard(step.node)
+            case "limit", (rate,):
+                self.limit = int(rate)
+            case "unlimit", _:
+                self.limit = None
+            case "release", ("all",):
+                self.limit, self.frozen = None, set()
+            case ("pull" | "start"), (name, *_):
+                self.last_used = self.pods[name]
+        for name, pod in self.pods.items():
+            pod.had_full_disk |= pod.is_pulling and pod.node in self.flooded
+            pod.is_slowed |= step.verb == "limit" or (step.verb, step.words) == ("read", (name,))
+            pod.may_lack_index |= (step.verb in ("restart", "freeze", "flood") and step.node == pod.node
+                                   or pod.is_pulling and bool(self.held or self.frozen or self.flooded))
+
+    def pods_on(self, node):
+        return [pod for pod in self.pods.values() if pod.node == node]
+
+    def new_pod(self, name, options, node=FIRST_NODE):
         repository = repository_of(name)
+        if name in self.copies:
+            return Pod(node, name, self.tags[name], Difference.DELETED_IMAGE, gets_manifest=True, gets_layers=False, copy=self.copies[name])
         # The other mirror comes first, and resolves tags too.
         build = self.shared[name][0] if name in self.shared and "digest" not in options else self.tags[name]
         loss = None
@@ -123,7 +201,7 @@ class Facts:
             loss = Difference.REVOKED_CREDENTIALS
         offers = [has_layers for other, (shared, has_layers) in self.shared.items()
                   if repository_of(other) == repository and shared == build]
-        return Pod(name, build, loss, gets_manifest=not loss or bool(offers), gets_layers=not loss or any(offers))
+        return Pod(node, name, build, loss, gets_manifest=not loss or bool(offers), gets_layers=not loss or any(offers))
 
     def race(self, is_affected):
         for pod in self.pods.values():
@@ -132,8 +210,8 @@ class Facts:
     def has_rival(self, pod):
         """containerd 2 answers a pull with the image that its tag has at the end, which a pull of another build may just have set."""
         return any(other.is_pulling and other.name == pod.name and other.build != pod.build
-                   and all(layer not in self.held or content_of(layer) in self.delivered for layer in other.build.layers)
-                   for other in self.pods.values())
+                   and all(layer not in self.held or content_of(layer) in self.delivered[pod.node] for layer in other.build.layers)
+                   for other in self.pods_on(pod.node))
 
     def lose(self, repository, loss):
         self.race(lambda pod: repository_of(pod.name) == repository)
@@ -146,7 +224,7 @@ class Facts:
 
     def absent_layers(self, pod):
         """Those that no finished pull has brought, as the same blob or in the same chain."""
-        present = [other.build for other in self.pods.values() if other.has_image]
+        present = [other.build for other in self.pods_on(pod.node) if other.has_image]
         return [layer for depth, layer in enumerate(pod.build.layers, 1)
                 if not any(layer in build.layers and not build.is_false or build.chain[:depth] == pod.build.chain[:depth]
                            for build in present)]
@@ -154,28 +232,62 @@ class Facts:
     def is_behind_held_pull(self, pod):
         """containerd unpacks a chain for one pull at a time, and either may be the first."""
         return any(layer in self.held and other.build.chain[:depth] == pod.build.chain[:depth]
-                   for other in self.pods.values() if other.is_pulling and other is not pod
+                   for other in self.pods_on(pod.node) if other.is_pulling and other is not pod
                    for depth, layer in enumerate(other.build.layers, 1))
 
+    def is_held(self, pod):
+        return any(content_of(layer) in pod.build.chain for layer in self.held if layer not in INDEX_REQUESTS)
+
     def pull_may_wait(self, pod):
+        if pod.node in self.frozen:
+            return Difference.INTERRUPTED_PULL
         if self.held & set(self.absent_layers(pod)):
             return Difference.UNFINISHED_PULL
+        if pod.depends_on_sources and self.is_held(pod):
+            return Difference.LAZY_READ
         return RACE if self.held and pod.has_raced or self.is_behind_held_pull(pod) else None
 
     def pull_may_fail(self, pod):
         if pod.build.is_false:
             return Difference.FALSE_CONFIG
-        return Difference.UNFINISHED_PULL if not pod.gets_layers and self.absent_layers(pod) else None
+        if pod.had_full_disk:
+            return Difference.FULL_DISK
+        if not pod.gets_layers and self.absent_layers(pod):
+            return Difference.UNFINISHED_PULL
+        return self.read_may_fail(pod) if pod.depends_on_sources else None
+
+    def forbidden(self, pod):
+        """The contents that it must not read: they are private, and no pull has brought them to its node."""
+        return set(pod.build.chain) - self.delivered[pod.node] - self.public
 
     def pull_may_succeed(self, pod):
-        return Difference.EARLIER_SUCCESS if pod.gets_manifest and set(pod.build.chain) <= self.delivered else None
+        """With an index of its own, a pull need not notice that the layers are junk."""
+        is_in_cluster = set(pod.build.chain) <= set().union(*self.delivered.values())
+        may_have_layers = pod.gets_manifest and is_in_cluster and not self.forbidden(pod)
+        return Difference.EARLIER_SUCCESS if may_have_layers or "index" in (pod.copy or ()) else None
 
     def read_may_fail(self, pod):
         if pod.build.is_false:
             return Difference.FALSE_CONFIG
-        sources = [other for other in self.pods.values() if other is pod or other.has_image and other.build == pod.build]
+        sources = [other for other in self.pods_on(pod.node) if other is pod or other.has_image and other.build == pod.build]
         return pod.loss if all(source.loss for source in sources) else None
 
-    def read_may_wait(self, pod):
-        held = {content_of(layer) for layer in self.held if layer not in INDEX_REQUESTS}
-        return Difference.LAZY_READ if held & set(pod.build.chain) else self.read_may_fail(pod)
+    def read_may_wait(self, pod, is_probe=False):
+        """A slow link excuses a probe only if the pull could not foresee it."""
+        has_link_to_itself = not pod.is_slowed and not any(other.build.kibibytes for other in self.pods.values() if other is not pod)
+        is_slow = self.limit and not (is_probe and has_link_to_itself)
+        is_agent_silent = pod.node in self.frozen or is_probe and self.frozen
+        return Difference.LAZY_READ if self.is_held(pod) or is_slow or is_agent_silent else self.read_may_fail(pod)
+
+    def download_seconds(self):
+        """The longest that the limit can delay a pull on overlayfs, where all others share the link."""
+        return sum(pod.build.kibibytes for pod in self.pods.values()) / self.limit if self.limit else 0
+
+    def must_be_retained(self, pod):
+        """docs/use/retention.md: the image that was used last outranks all but those of running containers."""
+        others = [other for other in self.pods.values() if other is not pod]
+        is_calm = not (self.held or self.frozen or self.flooded or self.limit)
+        is_ordinary = not (pod.loss or pod.build.is_false or pod.may_lack_index or pod.node in HOLDERS)
+        is_new = not any(set(other.build.chain) & set(pod.build.chain) for other in others)
+        fits = pod.build.kibibytes + sum(other.build.kibibytes for other in others if other.is_running) <= BUDGET_KIBIBYTES / 2
+        return pod is self.last_used and bool(self.nodes & set(HOLDERS)) and is_calm and is_ordinary and is_new and fits

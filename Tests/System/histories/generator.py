@@ -33,19 +33,24 @@ class Generator:
                      "digest": source.choice((0, 0.3)), "run": source.choice((0.1, 0.6))}
 
     def history(self):
-        moves = [move for move in self.moves if move == "deploy" or self.random.random() < 0.5]
+        self.chosen = self.choose_moves()
         self.deploy()
-        left = self.random.randint(4, 8)
-        while left:
-            before = len(self.lines)
-            getattr(self, self.random.choices(moves, [self.moves[move] for move in moves])[0])()
-            left -= len(self.lines) > before
+        self.make_moves(self.random.randint(4, 8))
         if self.waiting and self.chance(0.5):
             # Other pods come and go meanwhile.
             self.stop()
             self.run()
         self.finish()
         return parse("\n".join(self.lines))
+
+    def choose_moves(self):
+        return [move for move in self.moves if move == "deploy" or self.random.random() < 0.5]
+
+    def make_moves(self, left):
+        while left:
+            before = len(self.lines)
+            getattr(self, self.random.choices(self.chosen, [self.moves[move] for move in self.chosen])[0])()
+            left -= len(self.lines) > before
 
     def finish(self):
         if self.held:
@@ -69,6 +74,10 @@ class Generator:
         self.layer_count += count
         return tuple(CONTENTS[number % len(CONTENTS)] for number in range(self.layer_count - count, self.layer_count))
 
+    def new_pod(self):
+        self.pod_count += 1
+        return f"p{self.pod_count}"
+
     def new_name(self):
         registry = "mirrored" if self.chance("mirrored") else self.random.choice(("plain", "tokens"))
         return f"{registry}/{'private' if self.chance('private') else 'public'}-{self.random.randint(1, 4)}:{self.random.randint(1, 2)}"
@@ -90,8 +99,7 @@ class Generator:
         self.pull(name)
 
     def pull(self, name, secret=""):
-        self.pod_count += 1
-        pod, build = f"p{self.pod_count}", self.tags[name]
+        pod, build = self.new_pod(), self.tags[name]
         self.add("pull", pod, name, "digest" * self.chance("digest"), secret)
         if secret:
             return

@@ -2,7 +2,10 @@
 
 import collections
 import concurrent.futures
+import contextlib
+import os
 import shutil
+import signal
 import threading
 import time
 from dataclasses import dataclass, field
@@ -14,11 +17,22 @@ from rig.cri import TIMEOUT
 from .contention import EVICTION_PERCENT, KUBELET_SECONDS, is_delayed
 from .facts import RACE, Difference, Facts, Pod
 from .registries import Contents
-from .steps import INDEX_REQUESTS, Step
+from .steps import HOLDERS, INDEX_REQUESTS, READS, Step
 
 # The containers get their shell from the host, so that images can be tiny.
 BUSYBOX = shutil.which("busybox")
 READ_ALL = ("/busybox", "sh", "-c", "/busybox sha256sum /data/*")
+HASH = ("/busybox", "sha256sum")
+# A probe reads the beginning of each file, as a program does at its start: the share that chunkd assumes without a trace.
+# Kubernetes' default liveness probe allows it this long.
+PROBE_PERCENT, PROBE_SECONDS = 25, 30
+PROBE = ("/busybox", "sh", "-eo", "pipefail", "-c",
+         f"for file in /data/*; do sum=$(/busybox head -c $(($(/busybox stat -c %s $file) * {PROBE_PERCENT} / 100)) $file"
+         " | /busybox sha256sum); echo $sum $file; done")
+# After a freeze, an agent counts as down until it has connected again.
+RECONNECTION_SECONDS = 10
+# How long a pod gets to read what it must not.
+TRESPASS_SECONDS = 15
 # How long to watch an operation that need not finish: alone, and beside others, for which it may wait without a trace.
 # These times decide only how much a history covers.
 GLANCE_SECONDS, SHORT_GLANCE_SECONDS = 3, 0.5
@@ -36,6 +50,10 @@ class Mismatch(Exception):
     def __init__(self, kind, place, detail):
         super().__init__(f"{kind}: {detail}")
         self.kind, self.place = kind, place
+
+
+class NoReference(Exception):
+    """containerd alone cannot play the history, since its disk is full."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +83,7 @@ class Operation:
             return Outcome(error=error.details())
         except rig.Failed as error:
             return Outcome(error=str(error))
-        if self.step.verb == "read":
+        if self.step.verb in READS:
             return Outcome(result.stdout.decode(), f"status {result.exit_code}: {result.stderr.decode()}" if result.exit_code else None)
         return Outcome(result.image_ref if self.step.verb == "pull" else "")
 
@@ -106,13 +124,11 @@ def wait(seconds, condition):
 
 
 class Player:
-    """Performs steps on one containerd. `patience` is the time for an operation that must finish.
+    """Performs steps on `Machines`. `patience` is the time for an operation that must finish."""
 
-    `disk` is its `SmallDisk`, and None without contention.
-    """
-
-    def __init__(self, containerd, contents, patience, disk):
-        self.containerd, self.contents, self.patience, self.disk = containerd, contents, patience, disk
+    def __init__(self, machines, contents, patience):
+        self.machines, self.contents, self.patience = machines, contents, patience
+        self.containerds, self.disk = machines.containerds, machines.contended_disk
         self.facts, self.open = Facts(), []
         self.images, self.containers = {}, {}
         self.place, self.arrivals = 0, collections.Counter()
@@ -131,37 +147,47 @@ class Player:
 
     def perform(self, step):
         name = step.words[0] if step.words else None
-        pod, containerd = self.facts.pods.get(name), self.containerd
+        pod, containerd, future = self.facts.pods.get(name), self.containerds.get(step.node), None
         if step.verb in ("cancel", "stop"):
-            self.abandon(pod, "pull" if step.verb == "cancel" else "read")
+            self.abandon(pod, ("pull",) if step.verb == "cancel" else READS)
         match step.verb:
+            case "join":
+                self.machines.join(step.node)
+            case "flood":
+                self.machines.disk(step.node).flood(int(step.words[1]) << 20)
+            case "unflood":
+                self.machines.disk(step.node).remove_filler()
             case "pull":
                 future = self.begin_pull(step)
             case "start":
                 future = in_background(
                     lambda: self.containers.update({name: containerd.run_reference(self.images[name], host_files=[BUSYBOX])}))
-            case "read":
-                future = containerd.begin("Runtime", "ExecSync", container_id=self.containers[name].name, cmd=READ_ALL)
+            case "read" | "probe":
+                command = READ_ALL if step.verb == "read" else PROBE
+                future = containerd.begin("Runtime", "ExecSync", container_id=self.containers[name].name, cmd=command)
             case "stop":
                 future = in_background(lambda: containerd.end(self.containers.pop(name)))
             case "remove":
                 future = containerd.begin("Image", "RemoveImage", image={"image": self.images[name]})
             case "collect":
-                future = in_background(containerd.collect_garbage)
-            case _:
-                return
-        self.open.append(Operation(self.place, step, pod, future))
+                future = in_background(self.collect_garbage)
+        if future:
+            self.open.append(Operation(self.place, step, pod, future))
+
+    def collect_garbage(self):
+        for node in self.facts.nodes:
+            self.containerds[node].collect_garbage()
 
     def begin_pull(self, step):
         name, options = step.words[1], step.words[2:]
-        return self.containerd.begin("Image", "PullImage", image={"image": self.contents.reference(name, "digest" in options)},
-                                     auth=self.contents.login(name, options))
+        image = {"image": self.contents.reference(name, "digest" in options)}
+        return self.containerds[step.node].begin("Image", "PullImage", image=image, auth=self.contents.login(name, options))
 
-    def abandon(self, pod, verb):
-        for operation in [each for each in self.open if each.pod is pod and each.step.verb == verb]:
+    def abandon(self, pod, verbs):
+        for operation in [each for each in self.open if each.pod is pod and each.step.verb in verbs]:
             self.open.remove(operation)
             # A read ends with its container.
-            if verb == "pull":
+            if operation.step.verb == "pull":
                 operation.future.cancel()
 
     def close(self, operation):
@@ -170,6 +196,10 @@ class Player:
         if operation.step.verb == "pull":
             self.facts.end_pull(operation.pod, not outcome.error)
             self.images[operation.step.words[0]] = outcome.value
+            if outcome.error and operation.pod.had_full_disk:
+                # What it has written may have taken the last bytes.
+                with contextlib.suppress(rig.Failed):
+                    self.containerds[operation.step.node].collect_garbage()
         return outcome
 
     def count_arrivals(self):
@@ -191,15 +221,16 @@ class Player:
             for operation in self.open:
                 if not operation.future.cancel():
                     wait(self.patience, operation.future.done)
-            for container in self.containers.values():
-                self.containerd.end(container)
-            for image in self.containerd.cri("Image", "ListImages").images:
-                if self.containerd.pause.reference not in image.repo_tags:
-                    self.containerd.cri("Image", "RemoveImage", image={"image": image.id})
+            for pod, container in self.containers.items():
+                self.containerds[pod[0]].end(container)
+            for containerd in self.containerds.values():
+                for image in containerd.cri("Image", "ListImages").images:
+                    if containerd.pause.reference not in image.repo_tags:
+                        containerd.cri("Image", "RemoveImage", image={"image": image.id})
 
         self.contents.registries.holds.release_all()
-        if self.disk:
-            self.disk.remove_filler()
+        for disk in self.machines.disks.values():
+            disk.remove_filler()
         try:
             in_background(remove_all).result(self.patience)
         except (TimeoutError, rig.Failed) as error:
@@ -209,13 +240,15 @@ class Player:
 
 
 class Reference(Player):
-    def __init__(self, containerd, registries, salt, disk):
-        super().__init__(containerd, Contents(registries, salt, has_indexes=False), TIMEOUT, disk)
+    def __init__(self, machines, registries, salt):
+        super().__init__(machines, Contents(registries, salt, is_for_chunkd=False), TIMEOUT)
         self.record = Record()
 
     def perform(self, step):
         self.record.performed.add(self.place)
         super().perform(step)
+        # Without an agent, nothing is frozen.
+        self.facts.frozen.clear()
 
     def settle(self, step):
         for operation in list(self.open):
@@ -232,14 +265,14 @@ class Reference(Player):
                 self.note(operation)
         # Without garbage, overlayfs never has a layer merely because its collector is late.
         if step.verb in ("stop", "cancel"):
-            self.containerd.collect_garbage()
+            self.collect_garbage()
         if self.disk:
             self.record.free.append(self.disk.free())
 
     def note(self, operation):
         outcome = self.close(operation)
         if outcome.error and operation.step.verb != "pull":
-            raise rig.Failed(f"{operation} fails on overlayfs: {outcome.error}")
+            raise (NoReference if self.facts.flooded else rig.Failed)(f"{operation} fails on overlayfs: {outcome.error}")
         self.record.ends[operation.place] = self.place
         self.record.seconds[operation.place] = time.monotonic() - operation.began
         self.record.outcomes[operation.place] = None if operation.step.verb == "pull" and operation.pod.has_raced else outcome
@@ -251,9 +284,13 @@ class Comparison(Player):
     # The logs of two SQLite databases. They do not grow with the images, and matter only on so small a disk.
     fixed_bytes = 8 << 20
 
-    def __init__(self, node, registries, salt, record, patience, disk):
-        super().__init__(node.containerd, Contents(registries, salt, has_indexes=True), patience, disk)
-        self.node, self.record = node, record
+    def __init__(self, machines, registries, salt, record, patience):
+        super().__init__(machines, Contents(registries, salt, is_for_chunkd=True), patience)
+        self.nodes, self.record = machines.nodes, record
+        # The nodes whose agents have got SIGSTOP.
+        self.stopped = set()
+        # When each agent last got that or SIGCONT.
+        self.thawed = collections.defaultdict(lambda: -RECONNECTION_SECONDS)
         # The verbs whose outcomes were equal, and the allowed differences that were seen.
         self.tally, self.late = collections.Counter(), set()
         self.last_failed_read = 0
@@ -264,13 +301,47 @@ class Comparison(Player):
         return self.place in self.record.performed and super().takes(step)
 
     def perform(self, step):
+        self.signal_agents(self.facts.frozen)
         if step.verb == "restart":
-            self.restart({"agent": "chunkd"}.get(step.words[0], step.words[0]), "killed" in step.words)
+            self.restart(step.node, {"agent": "chunkd"}.get(step.words[0], step.words[0]), "killed" in step.words)
+        if step.verb == "wait":
+            # Deadlines are what this step tests.
+            time.sleep(int(step.words[0]))
+        if step.verb == "retained":
+            self.check_retained(step)
         if step.verb == "fill":
             self.fill(max(int(step.words[0]), self.least_percent))
-        if step.verb == "read":
+        if step.verb in READS:
             time.sleep(max(0, self.last_failed_read + FAILED_PAGE_SECONDS - time.monotonic()))
         super().perform(step)
+        for operation in self.open:
+            if operation.step.verb == "pull" and operation.step.node in self.stopped:
+                operation.excuse = Difference.INTERRUPTED_PULL
+
+    def signal_agents(self, frozen):
+        for node in self.stopped ^ frozen:
+            os.kill(self.nodes[node].processes["chunkd"].pid, signal.SIGSTOP if node in frozen else signal.SIGCONT)
+            self.thawed[node] = time.monotonic()
+        self.stopped = set(frozen)
+
+    def clean_up(self):
+        self.signal_agents(set())
+        super().clean_up()
+
+    def check_retained(self, step):
+        """The one rule that overlayfs cannot give, since it has no holders."""
+        image, _ = self.contents.build(self.facts.pods[step.words[0]].build)
+        holder = self.nodes[min(self.facts.nodes & set(HOLDERS))]
+
+        def state():
+            rows = holder.request("/v1/cluster")["images"]
+            return next((row.get("retention", {}) for row in rows if row.get("manifestDigest") == image.manifest), {})
+
+        try:
+            rig.until(self.patience, "a holder has a copy", lambda: state().get("copies"))
+        except rig.Failed as error:
+            raise Mismatch("not retained", self.place, f"`{step}` (step {self.place + 1}): {error}; found {state()}") from None
+        self.tally[step.verb] += 1
 
     def fill(self, percent):
         """The other data grows as chunkd's caches yield, and never takes the last bytes."""
@@ -287,14 +358,16 @@ class Comparison(Player):
                                f"{KUBELET_SECONDS} s, and on overlayfs never less than {self.percent_left} %")
             self.tally["free space"] += 1
 
-    def restart(self, daemon, is_killed):
-        self.node.kill(daemon) if is_killed else self.node.processes.pop(daemon).stop()
-        self.node.start(daemon)
-        for operation in self.open:
+    def restart(self, name, daemon, is_killed):
+        node, containerd = self.nodes[name], self.containerds[name]
+        node.kill(daemon) if is_killed else node.processes.pop(daemon).stop()
+        node.start(daemon)
+        operations = [operation for operation in self.open if operation.step.node == name]
+        for operation in operations:
             operation.has_lost_agent |= daemon == "chunkd"
         if daemon == "chunksnap":
-            self.containerd.retry(lambda: self.containerd.usage(self.containerd.pause))
-            for operation in self.open:
+            containerd.retry(lambda: containerd.usage(containerd.pause))
+            for operation in operations:
                 if operation.step.verb == "pull":
                     operation.excuse = Difference.INTERRUPTED_PULL
 
@@ -303,9 +376,10 @@ class Comparison(Player):
         for operation in sorted(self.open, key=lambda each: each.step.verb != "pull"):
             if self.follow(operation):
                 self.judge(operation)
-        for daemon, process in self.node.processes.items():
-            if process.child.poll() is not None:
-                raise Mismatch(f"{daemon} exits", self.place, f"status {process.child.returncode}")
+        for node in self.nodes.values():
+            for daemon, process in node.processes.items():
+                if process.child.poll() is not None:
+                    raise Mismatch(f"{daemon} exits", self.place, f"status {process.child.returncode} on {node.name}")
         self.check_disk()
 
     def follow(self, operation):
@@ -313,15 +387,16 @@ class Comparison(Player):
         verb, excuse = operation.step.verb, None
         if verb == "pull":
             excuse = self.facts.pull_may_wait(operation.pod)
-        elif verb == "read":
-            excuse = self.facts.read_may_wait(operation.pod)
+        elif verb in READS:
+            excuse = self.facts.read_may_wait(operation.pod, is_probe=verb == "probe")
             operation.excuse = operation.excuse or self.facts.read_may_fail(operation.pod)
         is_due = self.record.ends.get(operation.place, float("inf")) <= self.place
         if is_due and not excuse:
-            if not wait(self.patience, operation.future.done):
+            if not wait(self.patience + self.facts.download_seconds() * (verb == "pull"), operation.future.done):
                 held = f"while {', '.join(sorted(self.facts.held))} is held" if self.facts.held else "although nothing is held"
                 raise Mismatch(f"{verb} waits", self.place, f"{operation} has finished on overlayfs, but not with chunkd, {held}")
             self.check_delay(operation)
+            self.check_probe(operation)
             return True
         self.glance(operation)
         is_done = operation.future.done()
@@ -340,21 +415,50 @@ class Comparison(Player):
                                f"{operation} takes {seconds:.0f} s beside {len(waiting)} slow pulls, and {expected:.1f} s on overlayfs")
             self.tally["beside slow pulls"] += 1
 
+    def check_probe(self, operation):
+        if operation.step.verb == "probe" and operation.place == self.place:
+            seconds, expected = time.monotonic() - operation.began, self.record.seconds[operation.place]
+            if is_delayed(seconds, expected, PROBE_SECONDS):
+                raise Mismatch("probe is late", self.place, f"{operation} takes {seconds:.0f} s, and {expected:.1f} s on overlayfs")
+            self.tally["probe in time" + " on a slow link" * bool(self.facts.limit)] += 1
+
+    def check_secrecy(self, operation):
+        """overlayfs has refused this pull, so the history has no read of it. Its owner would try one."""
+        forbidden, containerd = self.facts.forbidden(operation.pod), self.containerds[operation.step.node]
+        if not forbidden:
+            return
+        try:
+            container = containerd.run_reference(operation.outcome().value, host_files=[BUSYBOX])
+        except rig.Failed:
+            return
+        reads = {content: containerd.begin("Runtime", "ExecSync", container_id=container.name, cmd=(*HASH, f"/data/{content}"))
+                 for content in sorted(forbidden)}
+        wait(TRESPASS_SECONDS, lambda: all(read.done() for read in reads.values()))
+        leaked = [content for content, read in reads.items() if read.done() and not read.exception() and not read.result().exit_code]
+        # A read that hangs would delay its removal, so that is left to the end.
+        self.containers[f"{operation.step.words[0]} refused"] = container
+        if leaked:
+            raise Mismatch("leak", self.place, f"{operation} fails on overlayfs, and with chunkd its pod reads {', '.join(leaked)}")
+        self.tally["unreadable copy"] += 1
+
     def judge(self, operation):
         verb, pod, expected = operation.step.verb, operation.pod, self.record.outcomes.get(operation.place)
         if verb == "pull" and operation.outcome().error and self.repeats(operation):
             return
         found = self.close(operation)
-        if verb == "read" and found.error:
+        if verb in READS and found.error:
             self.last_failed_read = time.monotonic()
         if expected is None or verb == "pull" and pod.has_raced:
             self.tally[RACE] += 1
-        elif verb == "read" and (wrong := set(found.value.splitlines()) - set(expected.value.splitlines())):
+        elif verb in READS and (wrong := set(found.value.splitlines()) - set(expected.value.splitlines())):
             raise Mismatch("wrong data", self.place, f"{operation} gives {sorted(wrong)}, and on overlayfs:\n{expected.value}")
         elif found.error and not expected.error:
             excuse = self.facts.pull_may_fail(pod) if verb == "pull" else operation.excuse
             self.allow(excuse, f"{verb} fails", f"{operation} succeeds on overlayfs, and with chunkd gives: {found.error}")
         elif expected.error and not found.error:
+            self.check_secrecy(operation)
+            # Such an image gives later pulls nothing.
+            pod.has_image &= pod.copy is None
             self.allow(self.facts.pull_may_succeed(pod), "pull succeeds", f"{operation} fails only on overlayfs: {expected.error}")
         elif found.value != expected.value:
             raise Mismatch("wrong data", self.place, f"{operation} gives {found.value!r}, and on overlayfs {expected.value!r}")
@@ -363,11 +467,16 @@ class Comparison(Player):
 
     def repeats(self, operation):
         """Begins a failed pull again, as the kubelet does, if a restart or the machine's slowness can be the cause."""
-        if operation.has_lost_agent and "chunkd was not running when this pull began" in operation.outcome().error:
+        is_reconnecting = operation.began < self.thawed[operation.step.node] + RECONNECTION_SECONDS
+        if (operation.has_lost_agent or is_reconnecting) and "chunkd was not running when this pull began" in operation.outcome().error:
             operation.excuse = Difference.INTERRUPTED_PULL
+            time.sleep(is_reconnecting)
         was_held_long = operation.place < self.place and time.monotonic() - operation.began > REQUEST_SECONDS
         if operation.pod.has_raced or not (operation.excuse or was_held_long):
             return False
+        if operation.step.node in self.stopped:
+            # The kubelet would keep trying until the agent is back.
+            return True
         self.tally[operation.excuse or RACE] += 1
         self.open[self.open.index(operation)] = again = Operation(
             operation.place, operation.step, operation.pod, self.begin_pull(operation.step))
@@ -386,14 +495,14 @@ class MirrorComparison(Comparison):
 
     least_percent, fixed_bytes = 2, 1 << 20
 
-    def restart(self, daemon, is_killed):
+    def restart(self, name, daemon, is_killed):
         if daemon == "chunkd":
-            super().restart(daemon, is_killed)
+            super().restart(name, daemon, is_killed)
 
     def settle(self, step):
         super().settle(step)
         if step.verb in ("stop", "cancel"):
-            self.containerd.collect_garbage()
+            self.collect_garbage()
 
     def allow(self, difference, kind, detail):
         super().allow(difference if kind == "pull succeeds" else None, kind, detail)

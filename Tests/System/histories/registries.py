@@ -8,6 +8,7 @@ import json
 import random
 import re
 import threading
+import time
 
 from rig.container_host import index
 from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry
@@ -19,6 +20,8 @@ FILE_BYTES = 40_000
 TRICKLE_BYTES = 4096
 # Then it gets these bytes per second. chunkd retries a request below 1 KiB per second, but a throttled one keeps its connection.
 RATES = {"stall": 1, "throttle": 2048}
+# Under a limit, the responses take turns with pieces of this size.
+TURN_BYTES = 16 << 10
 
 
 class Holds:
@@ -27,13 +30,22 @@ class Holds:
     def __init__(self):
         self.changed = threading.Condition()
         self.verbs, self.arrivals = {}, collections.Counter()
+        # The bytes per second of all responses together, and the time until which the link is taken.
+        self.limit, self.busy_until = None, 0
 
     def set(self, key, verb):
         with self.changed:
             self.verbs[key] = verb
             self.changed.notify_all()
 
+    def take_turn(self, count):
+        with self.changed:
+            now = time.monotonic()
+            end = self.busy_until = max(now, self.busy_until) + count / limit if (limit := self.limit) else now
+        time.sleep(end - now)
+
     def release_all(self):
+        self.limit = None
         for key in list(self.verbs):
             self.set(key, None)
 
@@ -73,6 +85,10 @@ class HoldingHandler(Handler):
             # Otherwise the result would depend on whether a request had begun before the change.
             if not self.is_authorized(repository) or name not in self.server.content.get(repository, {}):
                 raise ConnectionAbortedError
+        while piece and self.server.holds.limit:
+            self.server.holds.take_turn(len(turn := piece[:TURN_BYTES]))
+            self.wfile.write(turn)
+            piece = piece[TURN_BYTES:]
         super().send_piece(piece)
 
 
@@ -148,8 +164,9 @@ def make_layer(salt, name):
 class Contents:
     """What one run of a history keeps in the registries. Runs with different salts share no layer and no repository."""
 
-    def __init__(self, registries, salt, has_indexes):
-        self.registries, self.salt, self.has_indexes = registries, salt, has_indexes
+    def __init__(self, registries, salt, is_for_chunkd):
+        """overlayfs needs no indexes, and a limit would only make its run longer."""
+        self.registries, self.salt, self.is_for_chunkd = registries, salt, is_for_chunkd
         self.rotations, self.tags, self.indexes = collections.Counter(), {}, {}
 
     def clear(self):
@@ -201,16 +218,34 @@ class Contents:
             return None
         return LOGIN | {"password": self.password(repository_of(name), age="old-secret" in options)}
 
+    def index_in(self, name):
+        registry, path = self.locate(repository_of(name))
+        return {key: part for key, part in registry.content.get(path, {}).items() if key in self.registries.index_parts}
+
+    def copy(self, source, target, options):
+        image, blobs = self.tags[target] = self.tags[source]
+        junk = {layer.digest: bytes(len(layer.blob)) for layer in image.layers["base" in options:]}
+        registry, path = self.locate(repository_of(target))
+        registry.passwords[path] = self.password(repository_of(target))
+        registry.content[path] |= blobs | junk | (self.index_in(source) if "index" in options else {})
+        registry.content[path][target.split(":")[1]] = blobs[image.manifest]
+
     def apply(self, step):
         subject = step.words[0] if step.words else None
         match step.verb:
             case "push":
                 build, (registry, path) = Build.of(step), self.locate(repository_of(subject))
                 image, blobs = self.tags[subject] = self.build(build)
-                is_indexed = self.has_indexes and "indexed" in step.words and not build.is_false
+                is_indexed = self.is_for_chunkd and "indexed" in step.words and not build.is_false
                 registry.passwords[path] = self.password(repository_of(subject))
                 registry.content[path] |= blobs | (self.index_of(build) if is_indexed else {})
                 registry.content[path][subject.split(":")[1]] = blobs[image.manifest]
+            case "copy":
+                self.copy(subject, step.words[1], step.words[2:])
+            case "limit" if self.is_for_chunkd:
+                self.registries.holds.limit = int(subject) << 10
+            case "unlimit":
+                self.registries.holds.limit = None
             case "delete":
                 registry, path = self.locate(subject)
                 registry.content.pop(path, None)
@@ -221,9 +256,11 @@ class Contents:
             case "share":
                 image, blobs = self.tags[subject]
                 kept = {name: blobs[name] for name in (blobs if "layers" in step.words else (image.manifest, image.config))}
-                registry, path = self.locate(repository_of(subject))
+                if "base" in step.words:
+                    kept[image.layers[0].digest] = image.layers[0].blob
+                _, path = self.locate(repository_of(subject))
                 if "index" in step.words:
-                    kept |= {name: part for name, part in registry.content.get(path, {}).items() if name in self.registries.index_parts}
+                    kept |= self.index_in(subject)
                 self.registries.mirror.content[path] |= kept | {subject.split(":")[1]: blobs[image.manifest]}
             case "unshare":
                 self.registries.mirror.content.clear()

@@ -1,8 +1,8 @@
 """Shortens a failing history. Any part of a history is a history, since impossible steps are skipped."""
 
-from .steps import INDEX_REQUESTS, Step, content_of, repository_of
+from .steps import FIRST_NODE, INDEX_REQUESTS, READS, Step, content_of, repository_of
 
-OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed")
+OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed", "base")
 HOLDS = ("hold", "stall", "throttle")
 
 
@@ -24,7 +24,8 @@ def shrink(history, fails):
 def simpler(history):
     """The largest cuts come first, because each attempt takes seconds."""
     for verbs in (("restart",), ("fill",), HOLDS, ("share", "unshare"), ("start", "read", "stop"), ("rotate", "delete"),
-                  ("cancel", "remove")):
+                  ("cancel", "remove"), ("freeze", "thaw"), ("wait",), ("flood", "unflood"), ("limit", "unlimit"), ("copy",),
+                  ("probe",), ("retained",), ("join",)):
         yield [step for step in history if step.verb not in verbs]
     for verb in ("pull", None):
         for place in reversed(range(len(history))):
@@ -59,12 +60,20 @@ def matters(step, before, history):
         return any(other.verb in verbs and (subject is None or other.words[0] == subject) for other in steps)
 
     pulled = {other.words[1] for other in history if other.verb == "pull"}
+    pulled |= {other.words[0] for other in history if other.verb == "copy"}
     subject = step.words[0] if step.words else None
+    if step.verb != "join" and step.node not in (None, FIRST_NODE) and not any_step(before, ["join"], step.node):
+        return False
     match step.verb:
         case "push" | "share":
             return subject in pulled
+        case "copy":
+            return any_step(before, ["push"], subject) and step.words[1] in pulled
         case "pull":
-            return any_step(before, ["push"], step.words[1])
+            return any_step(before, ["push"], step.words[1]) or any(
+                other.verb == "copy" and other.words[1] == step.words[1] for other in before)
+        case "thaw" | "unflood" | "unlimit":
+            return any_step(before, [{"thaw": "freeze", "unflood": "flood", "unlimit": "limit"}[step.verb]], subject)
         case "delete" | "rotate":
             return subject in map(repository_of, pulled)
         case "unshare":
@@ -72,9 +81,9 @@ def matters(step, before, history):
         case verb if verb in HOLDS:
             return subject in INDEX_REQUESTS or any(subject in layers_of(other) for other in history)
         case "release":
-            return any_step(before, HOLDS, None if subject == "all" else subject)
-        case "read" | "stop":
+            return any_step(before, (*HOLDS, "freeze", "limit")) if subject == "all" else any_step(before, HOLDS, subject)
+        case verb if verb in (*READS, "stop"):
             return any_step(before, ["start"], subject)
-        case "cancel" | "start" | "remove":
+        case "cancel" | "start" | "remove" | "retained":
             return any_step(before, ["pull"], subject)
     return True

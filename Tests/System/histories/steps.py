@@ -7,25 +7,35 @@ from pathlib import Path
 REPOSITORY = r"(plain|tokens|mirrored)/[a-z][a-z0-9-]*"
 NAME = rf"{REPOSITORY}:\d+"
 LAYER = r"[a-z]\d*(-\d+x\d+)?(\.(zstd|gzip9|false))?"
-POD = r"p\d+"
+# A pod's name begins with that of its node. The first node is always there, and the others join.
+FIRST_NODE, HOLDERS = "p", ("r", "s")
+NODE = "[p-s]"
+POD = rf"{NODE}\d+"
+READS = ("read", "probe")
 # What the registry can hold besides a layer: the search for a lazy index, and the download of one.
 INDEX_REQUESTS = ("lookups", "indexes")
 DOWNLOAD = f"({LAYER}|{'|'.join(INDEX_REQUESTS)})"
 GRAMMAR = {
     "push": rf"{NAME} {LAYER}(,{LAYER})*( indexed)?( rebuilt)?",
+    "copy": rf"{NAME} {NAME}( index)?( base)?",
     "delete": REPOSITORY,
     "rotate": REPOSITORY,
-    "share": rf"(?=mirrored/){NAME}( index)?( layers)?",
+    "share": rf"(?=mirrored/){NAME}( index)?( layers| base)?",
     "unshare": "",
     "hold": DOWNLOAD,
     "stall": LAYER,
     "throttle": LAYER,
     "release": f"({DOWNLOAD}|all)",
     "pull": rf"{POD} {NAME}( digest)?( old-secret| anonymous)?",
-    **dict.fromkeys(("cancel", "start", "read", "stop", "remove"), POD),
+    **dict.fromkeys(("cancel", "start", *READS, "stop", "remove", "retained"), POD),
     "collect": "",
     "fill": r"\d\d?",
-    "restart": "(agent|chunksnap)( killed)?",
+    "restart": f"(agent|chunksnap)( killed)?( {NODE})?",
+    **dict.fromkeys(("join", "freeze", "thaw", "unflood"), NODE),
+    "flood": rf"{NODE} \d+",
+    "limit": r"[1-9]\d*",
+    "unlimit": "",
+    "wait": r"\d\d?",
 }
 
 
@@ -41,6 +51,13 @@ class Step:
     def __str__(self):
         return " ".join((self.verb, *self.words))
 
+    @property
+    def node(self):
+        """The one that it names, or that of its pod. None for a step of the registries or of all nodes."""
+        if self.verb == "restart":
+            return self.words[-1] if len(self.words[-1]) == 1 else FIRST_NODE
+        return self.words[0][0] if GRAMMAR[self.verb].startswith(NODE) else None
+
 
 def parse(history):
     lines = (line.split() for line in re.split("[;\n]", history))
@@ -51,9 +68,9 @@ def text(history):
     return "; ".join(map(str, history))
 
 
-def regressions():
-    """The histories of regressions.txt, by title."""
-    paragraphs = Path(__file__).with_name("regressions.txt").read_text().split("\n\n")
+def regressions(of_cluster=False):
+    """The recorded histories, by title."""
+    paragraphs = Path(__file__).with_name("cluster-" * of_cluster + "regressions.txt").read_text().split("\n\n")
     return {title.removeprefix("# "): parse(history) for title, history in (paragraph.split("\n", 1) for paragraph in paragraphs)}
 
 
@@ -90,6 +107,11 @@ class Build:
     @property
     def chain(self):
         return tuple(map(content_of, self.layers))
+
+    @property
+    def kibibytes(self):
+        """Of the files in its layers that have a size in their name."""
+        return sum(size_of(layer)[1] for layer in self.layers)
 
     @property
     def is_false(self):

@@ -1,5 +1,6 @@
 """The parts that need no containerd."""
 
+import itertools
 import re
 import unittest
 from pathlib import Path
@@ -13,9 +14,11 @@ from .generator import generate
 from .second_tenant import generate_contended
 from .shrinker import shrink, tidy
 from .steps import parse
+from .troubles import generate_troubled
 
 HISTORIES = [generate(seed) for seed in range(300)]
 CONTENDED = [generate_contended(seed) for seed in range(100)]
+TROUBLED = [generate_troubled(seed) for seed in range(600)]
 
 
 @pytest.fixture(scope="module")
@@ -37,20 +40,26 @@ def after(history):
 class GeneratorTests(unittest.TestCase):
     def test_a_seed_gives_one_history(self):
         self.assertEqual(HISTORIES[:20], [generate(seed) for seed in range(20)])
+        self.assertEqual(TROUBLED[:20], [generate_troubled(seed) for seed in range(20)])
         self.assertEqual(len(HISTORIES), len(set(map(tuple, HISTORIES))))
 
     def test_a_history_survives_its_text(self):
-        for history in HISTORIES + CONTENDED:
+        for history in HISTORIES + CONTENDED + TROUBLED:
             self.assertEqual(history, parse(steps.text(history)))
 
     def test_every_word_of_the_grammar_occurs(self):
-        everything = " ".join(map(steps.text, HISTORIES + CONTENDED))
+        everything = " ".join(map(steps.text, HISTORIES + CONTENDED + TROUBLED))
         for word in set(re.findall(r"[a-z][a-z0-9-]{3,}", " ".join([*steps.GRAMMAR, *steps.GRAMMAR.values()]))) - {"a-z0-9-"}:
             self.assertIn(word, everything)
 
     def test_only_contention_fills_the_disk(self):
         for history in [*HISTORIES, *steps.regressions().values()]:
             self.assertNotRegex(steps.text(history), r"fill |\dx\d")
+
+    def test_each_trouble_meets_the_other_steps(self):
+        pairs = {pair for history in TROUBLED for pair in itertools.product({step.verb for step in history}, repeat=2)}
+        others = set(steps.GRAMMAR) - {"fill", "throttle"}
+        self.assertEqual(set(), set(itertools.product(("copy", "probe", "freeze", "flood", "retained"), others)) - pairs)
 
     def test_the_images_fit_on_the_small_disk(self):
         peaks = []
@@ -67,7 +76,7 @@ class GeneratorTests(unittest.TestCase):
         self.assertTrue(0.5 < (share := 1024 * max(peaks) / SmallDisk.SIZE) < 0.65, share)
 
     def test_regressions_name_only_what_exists(self):
-        for title, history in steps.regressions().items():
+        for title, history in (steps.regressions() | steps.regressions(of_cluster=True)).items():
             self.assertEqual(history, tidy(history), title)
 
     def test_a_mistyped_step_is_refused(self):
@@ -126,3 +135,31 @@ class DifferenceTests(unittest.TestCase):
         for ending, allowed in (("cancel p1; release a", None), ("release a", Difference.EARLIER_SUCCESS)):
             facts = after(f"{history}; {ending}")
             self.assertEqual(allowed, facts.pull_may_succeed(facts.pods["p2"]), ending)
+
+    def test_a_copy_may_read_only_what_its_node_has_or_anyone_could_get(self):
+        for repository, pod, option, forbidden in (("private", "q2", "", {"a", "b"}), ("private", "q2", "index", {"a", "b"}),
+                                                   ("private", "q2", "base", {"b"}), ("private", "p2", "", set()),
+                                                   ("public", "q2", "", set())):
+            facts = after(f"join q; push plain/{repository}:1 a,b indexed; pull p1 plain/{repository}:1;"
+                          f"copy plain/{repository}:1 tokens/copy:1 {option}; pull {pod} tokens/copy:1")
+            self.assertEqual(forbidden, facts.forbidden(facts.pods[pod]), (repository, pod, option))
+
+    def test_no_trouble_of_a_node_lets_a_read_fail(self):
+        for trouble in ("freeze p; wait 35", "flood p 6", "limit 240", "restart agent killed"):
+            facts = after(f"push plain/app:1 a; pull p1 plain/app:1; start p1; {trouble}")
+            self.assertIsNone(facts.read_may_fail(facts.pods["p1"]), trouble)
+
+    def test_a_probe_may_be_late_only_if_the_pull_could_not_foresee_it(self):
+        pull = "push plain/app:1 l1-9000x1; pull p1 plain/app:1; start p1"
+        for history, allowed in ((f"limit 240; {pull}", None), (f"{pull}; limit 240", Difference.LAZY_READ),
+                                 (f"limit 240; {pull}; read p1", Difference.LAZY_READ), (f"{pull}; limit 240; unlimit", None)):
+            facts = after(history)
+            self.assertEqual(allowed, facts.read_may_wait(facts.pods["p1"], is_probe=True), history)
+
+    def test_the_newest_image_must_be_retained_whatever_happened_to_the_holders(self):
+        pull = "push plain/app:1 a; pull p1 plain/app:1"
+        for history, is_due in ((f"join r; restart agent killed r; {pull}", True), (f"join r; {pull}; restart agent r", True),
+                                (pull, False), (f"join r; {pull}; restart agent killed", False),
+                                (f"join r; {pull}; push plain/next:1 b; pull p2 plain/next:1", False)):
+            facts = after(history)
+            self.assertEqual(is_due, facts.must_be_retained(facts.pods["p1"]), history)
