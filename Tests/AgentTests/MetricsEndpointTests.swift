@@ -23,7 +23,7 @@ import Testing
         let endpoint = MetricsEndpoint(
             AgentSettings.ListenAddress(host: "127.0.0.1", port: Int(port)), metrics: AgentMetrics(), logger: logger)
         let retainer = PortRetainer([endpoint.servedPort], gate: client, logger: logger)
-        await endpoint.run(gate: client, obstacle: { _ in nil }, onShortage: {})
+        await endpoint.run(gate: client, obstacle: { _ in nil }, announcement: { nil }, onShortage: {})
         #expect(endpoint.port == Int(port))
 
         // Without a connection, nothing counts as sent.
