@@ -279,8 +279,8 @@ class Reference(Player):
 
 
 class Comparison(Player):
-    # chunkgate stops writing at a sixteenth of a small disk: docs/operate/storage.md, "When the disk fills up".
-    least_percent = 8
+    # A lazy pull must leave an eighth of a small disk: docs/operate/storage.md, "Reserved space".
+    least_percent = 13
     # The logs of two SQLite databases. They do not grow with the images, and matter only on so small a disk.
     fixed_bytes = 8 << 20
 

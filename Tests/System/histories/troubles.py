@@ -19,7 +19,7 @@ SLOW, MODERATE = 240, 3000
 LARGE_LAYERS = ("24000x1", "24000x1", "4000x8")
 MOST_LARGE_LAYERS = 2
 # The MiB that another program leaves free: little more than containerd needs to start a container, or room for one large image.
-FLOOD_LEVELS = (6, 6, 6, 70)
+FLOOD_LEVELS = (6, 6, 6, 100)
 # Longer than the timers of 30 s, or only longer than those of peers.
 WAITS = (35, 35, 35, 12)
 # One copy of this many images exceeds both budgets.
