@@ -16,6 +16,8 @@ package enum PortReservation {
         let file = File(owning: try retrying("socket") { socket(Int32(address.pointee.sa_family), type, 0) })
         if let user { try retrying("fchown") { fchown(file.descriptor, user, gid_t.max) } }
         try set(SO_REUSEPORT, 1, file)
+        // If a port's first socket has SO_REUSEADDR, Linux no longer checks the users of later ones that have it too.
+        if bind(file.descriptor, address, socklen_t(length)) == 0 { return file }
         // This option lets bind(2) succeed in spite of connections that have ended. It is switched off after the bind,
         // since it would let every socket use the port.
         try set(SO_REUSEADDR, 1, file)

@@ -298,7 +298,7 @@ package final class GateSync {
 
     /// The repositories, as `HOST[:PORT]/REPOSITORY`, from which an image on this node may still have to be read. Nil
     /// while that is unknown: chunkgate or the catalogue is unavailable, or layers are being pulled.
-    /// - Parameter onlyInUse: leaves out images that are neither mounted nor being opened or prefetched.
+    /// - Parameter onlyInUse: leaves out images that are neither mounted nor being prefetched.
     package func incompleteRepositories(onlyInUse: Bool = false) async -> Set<String>? {
         guard isSynced, locks.neededLayers.isEmpty,
             let images = await toleratingAbsence(
@@ -306,7 +306,7 @@ package final class GateSync {
         else { return nil }
         var repositories: Set<String> = []
         for image in images where !image.blobs.allSatisfy(\.fullyCached) {
-            guard !onlyInUse || image.mounted || locks.isBusy(image.manifest) else { continue }
+            guard !onlyInUse || image.mounted || locks.held[image.manifest] != nil else { continue }
             if let known = table.states[image.manifest]?.repository { repositories.insert(known.name) }
             do throws(CatalogueError) {
                 repositories.formUnion(
