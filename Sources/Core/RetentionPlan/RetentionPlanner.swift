@@ -63,11 +63,13 @@ package struct RetentionPlanner: Sendable {
 
     /// Compares the holdings with the placement. `budget` is the number of bytes that segments may take now. The holder
     /// wants to delete the layers in `recopied` together and copy its share again, so one other copy makes them surplus.
+    /// The node has the layers in `own` for its own images.
     package mutating func plan(
-        holdings: [Holding], images: [RetainedImage] = [], recopied: Set<WireID> = [], budget: UInt64,
-        isDraining: Bool = false, now: Duration
+        holdings: [Holding], images: [RetainedImage] = [], recopied: Set<WireID> = [], own: Set<WireID> = [],
+        budget limit: UInt64, isDraining: Bool = false, now: Duration
     ) -> RetentionActions {
         roster.advance(to: now)
+        let budget: UInt64 = limit + Self.credit(for: own, in: holdings)
         var holdings: [Holding] = holdings
         // The placement depends on every holder's last verdicts.
         for index in holdings.indices {
@@ -122,6 +124,14 @@ package struct RetentionPlanner: Sendable {
         actions.open.formIntersection(images.filter { !$0.isOpen }.map(\.id))
         publish(listed, placement, keeping: keptLayers, evicting: actions.evict)
         return actions
+    }
+
+    /// Segments of the node's own layers take no further space, so they and the rest may each fill the budget. More
+    /// would have to go at once when the node removes its images.
+    private static func credit(for own: Set<WireID>, in holdings: [Holding]) -> UInt64 {
+        let all: UInt64 = holdings.reduce(0) { $0 + $1.heldBytes }
+        let free: UInt64 = holdings.reduce(0) { $0 + (own.contains($1.layer.id) ? $1.heldBytes : 0) }
+        return min(free, all - free)
     }
 
     /// Chooses the images that stay on this holder, and returns their layers, the highest first.

@@ -25,6 +25,8 @@ final class Holder {
         var images: [Digest] = []
         /// The bytes beyond the share that this node's own use has left.
         var excess: UInt64 = 0
+        /// Whether one of this node's own images has it.
+        var isOwn: Bool = false
     }
 
     private static let planInterval: (least: Duration, most: Duration) = (.milliseconds(250), .seconds(2))
@@ -42,6 +44,7 @@ final class Holder {
 
     let budget: UInt64
     let images: HeldImages
+    /// The larger of the share of this node's own layers and the rest, each of which may fill the budget.
     private(set) var usedBytes: UInt64 = 0
     /// The budget, or less if the disk lacks the room.
     private(set) var usableBytes: UInt64?
@@ -57,7 +60,7 @@ final class Holder {
     private var layers: [WireID: Layer] = [:]
     /// The part of `usedBytes` that is metadata.
     private var overhead: UInt64 = 0
-    /// `usedBytes` without the layers' excess.
+    /// The bytes that only retention takes, without the layers' excess.
     private var shareBytes: UInt64 = 0
     private var trimmer = ExcessTrimmer()
     private var measuredAt: ContinuousClock.Instant = .now
@@ -152,11 +155,12 @@ final class Holder {
         let recopied: Set<WireID> = trimmer.layers
         let (holdings, listed): ([Holding], [RetainedImage]) = listings(planner, holders: Set(members.map(\.name)))
         // The plan sees only whole segments. The rest counts once it takes the share beyond the budget.
-        let unseen: UInt64 =
-            shareBytes > budget ? holdings.reduce(shareBytes) { $0 - min($0, $1.heldBytes) } : overhead
+        let own = Set(layers.filter(\.value.isOwn).keys)
+        let charged: [Holding] = holdings.filter { !own.contains($0.layer.id) }
+        let unseen: UInt64 = shareBytes > budget ? charged.reduce(shareBytes) { $0 - min($0, $1.heldBytes) } : overhead
         let actions: RetentionActions = await Self.plan(
-            &planner, holdings, listed, recopied, budget: usable - min(usable, unseen), isDraining: isDraining,
-            now: peers.now)
+            &planner, holdings, listed, recopied, own: own, budget: usable - min(usable, unseen),
+            isDraining: isDraining, now: peers.now)
         inventory = planner.inventory
         images.otherHolders = planner.otherHolders
         isHandedOver = actions.isHandedOver
@@ -182,10 +186,11 @@ final class Holder {
     /// It runs outside the actor, on which mounts depend.
     private nonisolated static func plan(
         _ planner: inout RetentionPlanner, _ holdings: [Holding], _ images: [RetainedImage], _ recopied: Set<WireID>,
-        budget: UInt64, isDraining: Bool, now: Duration
+        own: Set<WireID>, budget: UInt64, isDraining: Bool, now: Duration
     ) async -> RetentionActions {
         planner.plan(
-            holdings: holdings, images: images, recopied: recopied, budget: budget, isDraining: isDraining, now: now)
+            holdings: holdings, images: images, recopied: recopied, own: own, budget: budget, isDraining: isDraining,
+            now: now)
     }
 
     // MARK: - The share on disk
@@ -226,12 +231,14 @@ final class Holder {
         exhaustedAt = exhaustedAt.filter { found[$0.key] != nil }
         overhead = table.retained.reduce(0) { $0 + (listed[$1]?.bootstrapSize ?? 0) }
         usedBytes = overhead
+        var ownBytes: UInt64 = 0
         for (id, layer) in found {
             let segments: RetentionSegments = layer.description.segments
             let claims: UInt64 = images.claims[layer.description.id, default: 0]
             let claimed: UInt64 = layer.info.rawSize * UInt64(claims.nonzeroBitCount) / UInt64(segments.count)
             guard table.states.images(with: layer.key).allSatisfy(table.retained.contains) else {
-                usedBytes += min(claimed, layer.info.residentBytes)
+                ownBytes += min(claimed, layer.info.residentBytes)
+                layers[id]?.isOwn = true
                 continue
             }
             usedBytes += layer.info.residentBytes
@@ -243,6 +250,7 @@ final class Holder {
             }
         }
         shareBytes = layers.values.reduce(usedBytes) { $0 - $1.excess }
+        usedBytes = max(usedBytes, ownBytes)
         return true
     }
 

@@ -43,8 +43,13 @@ package struct RetentionCluster {
         fileprivate var planner: RetentionPlanner
         fileprivate var transfer: RetentionActions.Download?
         fileprivate var busyUntil = Duration.zero
+        /// The layers of its own pods.
+        fileprivate var own: Set<WireID> = []
 
-        package var usedBytes: UInt64 { holdings.values.reduce(0) { $0 + $1.heldBytes } }
+        /// The space that only retention takes.
+        package var usedBytes: UInt64 {
+            holdings.values.reduce(0) { $0 + (own.contains($1.layer.id) ? 0 : $1.heldBytes) }
+        }
     }
 
     private static let round = Duration.seconds(10)
@@ -227,9 +232,10 @@ package struct RetentionCluster {
     private mutating func act(_ index: Int) {
         var node = nodes[index]
         let images = list(&node)
+        node.own = Set(uses[node.holder.name.text, default: [:]].values.flatMap(\.image.layers).map(\.id))
         let actions = node.planner.plan(
-            holdings: Array(node.holdings.values), images: images, recopied: node.recopied, budget: node.budget,
-            isDraining: node.isDraining, now: now)
+            holdings: Array(node.holdings.values), images: images, recopied: node.recopied, own: node.own,
+            budget: node.budget, isDraining: node.isDraining, now: now)
         for id in node.recopied.intersection(actions.surplus) { node.holdings[id]?.held = SegmentSet() }
         node.recopied.subtract(actions.surplus)
         node.isHandedOver = actions.isHandedOver
