@@ -48,8 +48,9 @@ struct FuseServer {
         shards = context.makeShards(context.options.shards)
         router = ReadRouter(counters: context.counters)
         requests = RequestLoop(files, router: router)
-        trees = ImageTrees(router: router, slots: slots, supervisor: context.supervisor, log: log)
         let directory = StoreDirectory(root: context.options.stateDirectory + "/gate")
+        let handles = HandleLookups(layers: directory.views + "/layers")
+        trees = ImageTrees(router: router, slots: slots, handles: handles, supervisor: context.supervisor, log: log)
         layers = LayerTrees(trees, router: router, directory: directory)
     }
 }

@@ -10,9 +10,10 @@ import Synchronization
 /// Thread-safe.
 final class ImageTree: ReaderAnswers {
     let channel: FuseChannel
+    private let handles: HandleLookups?
     private let bySlot = Mutex<[UInt64: TreeContent]>([:])
 
-    init(_ channel: FuseChannel) { self.channel = channel }
+    init(_ channel: FuseChannel, handles: HandleLookups? = nil) { (self.channel, self.handles) = (channel, handles) }
 
     var contents: [TreeContent] { bySlot.withLock { Array($0.values) } }
 
@@ -50,9 +51,16 @@ final class ImageTree: ReaderAnswers {
                 answer(held.number, .allow)
                 return nil
             }
-            switch try reply(to: request) {
-            case .bytes(let bytes): channel.answer(request.unique, bytes)
-            case .error(let error): channel.refuse(request.unique, error)
+            let (found, unique, node) = (try reply(to: request), request.unique, request.node)
+            if request.code == .lookup, request.name == [UInt8(ascii: ".")], let content = content(of: node) {
+                let isTaken = handles?.lookUp(content.inode(node), of: content) { [self] in
+                    send(channel.isCached(node: node) ? found : .error(ENOENT), to: unique)
+                    channel.release(held.number)
+                }
+                if isTaken == true { return nil }
+                send(.error(ENOENT), to: unique)
+            } else {
+                send(found, to: unique)
             }
         } catch {
             ToleratedErrors.note("cannot read a bootstrap", error)
@@ -60,6 +68,13 @@ final class ImageTree: ReaderAnswers {
         }
         channel.release(held.number)
         return nil
+    }
+
+    private func send(_ found: TreeAnswer, to unique: UInt64) {
+        switch found {
+        case .bytes(let bytes): channel.answer(unique, bytes)
+        case .error(let error): channel.refuse(unique, error)
+        }
     }
 
     private func reply(to request: FuseRequest) throws(ErofsError) -> TreeAnswer {

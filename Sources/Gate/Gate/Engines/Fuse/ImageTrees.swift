@@ -7,6 +7,7 @@ import Synchronization
 
 /// The file systems that this process serves, since the kernel has no EROFS. Each has its own threads.
 final class ImageTrees: ReaderLoop {
+    let handles: HandleLookups
     private let router: ReadRouter
     private let slots: RequestSlots
     private let supervisor: SupervisorClient
@@ -28,7 +29,8 @@ final class ImageTrees: ReaderLoop {
     /// The threads of `LayerTrees`. They wait for the disk, so their number does not depend on the CPUs.
     private static let sharedThreads: Int = 16
 
-    init(router: ReadRouter, slots: RequestSlots, supervisor: SupervisorClient, log: GateLog) {
+    init(router: ReadRouter, slots: RequestSlots, handles: HandleLookups, supervisor: SupervisorClient, log: GateLog) {
+        self.handles = handles
         (self.router, self.slots, self.supervisor, self.log) = (router, slots, supervisor, log)
     }
 
@@ -49,7 +51,7 @@ final class ImageTrees: ReaderLoop {
             table.last += 1
             return table.last
         }
-        let tree = ImageTree(FuseChannel(requests, number: number, slots: slots))
+        let tree = ImageTree(FuseChannel(requests, number: number, slots: slots), handles: handles)
         // The first request is answered before others get the descriptor. Refused, it would end the file system.
         let buffer = UnsafeMutableRawBufferPointer.allocate(byteCount: FuseChannel.bufferSize, alignment: 16)
         defer { buffer.deallocate() }
@@ -101,7 +103,7 @@ final class ImageTrees: ReaderLoop {
             guard let number = KeptName.number(ofTree: name) else { continue }
             table.withLock { $0.last = max($0.last, number) }
             if FuseChannel.hasEnded(requests) { continue }
-            let tree = ImageTree(FuseChannel(requests, number: number, slots: slots))
+            let tree = ImageTree(FuseChannel(requests, number: number, slots: slots), handles: handles)
             let prefix = name + "."
             for part in names where part.hasPrefix(prefix) {
                 let slot = UInt64(part.dropFirst(prefix.count)) ?? 0
@@ -171,6 +173,7 @@ final class ImageTrees: ReaderLoop {
     // MARK: Requests
 
     func start(log: GateLog) throws(SystemError) {
+        try handles.start()
         let served = table.withLock { table in
             table.hasStarted = true
             return table.served

@@ -15,7 +15,7 @@ final class LayerTrees: Sendable {
     /// Held while a layer comes or goes. No answer needs it.
     private let changing = Mutex(())
 
-    private var root: String { directory.views + "/layers" }
+    private var root: String { trees.handles.layers }
 
     init(_ trees: ImageTrees, router: ReadRouter, directory: StoreDirectory) {
         (self.trees, self.router, self.directory) = (trees, router, directory)

@@ -20,6 +20,7 @@ struct TreeContent: Sendable {
     let image: Digest
     let mountPath: String
     let tree: BootstrapTree
+    let paths = InodePaths()
     /// In the order of the device table.
     var blobs: [Blob] = []
     /// Tells it from the other layers in `LayerTrees`. 0 if it has the file system to itself.
