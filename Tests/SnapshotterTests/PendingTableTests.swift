@@ -34,6 +34,20 @@ import Testing
         table.takeVerdict(for: manifest, at: key, now: time)
     }
 
+    @Test mutating func aLayerWhoseStatNeverComesIsGivenUpAndItsRetryGetsNoVerdict() {
+        add(1)
+        add(2, name: "awaited")
+        let awaited = PendingTable.Key(namespace: "k8s.io", name: "awaited")
+        _ = table.arrive(at: awaited, hasLease: true, now: 0)
+        let given = [table.abandon(attempt: 1, at: key), table.abandon(attempt: 2, at: awaited)]
+        #expect(given == [true, false])
+        _ = table.end(attempt: 1, of: mine, at: key, .failure(outage))
+        let retry = arrive()
+        remove()
+        let answer = verdict(mine)
+        #expect(retry == .wait(1) && answer == nil)
+    }
+
     @Test mutating func aPullWaitsAndTheStatisticsDoNot() {
         add(1)
         let arrivals = [arrive(), arrive(hasLease: false), arrive(hasLease: false, at: 10 * second)]

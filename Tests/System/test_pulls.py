@@ -218,7 +218,8 @@ def begin_slow_pull(side, image):
 
 
 def await_cancellation(side, image):
-    rig.until(TIMEOUT, "chunkd has ended the pull", lambda: image.manifest not in json.dumps(side.host.request("/v1/stat").get("recentPulls")))
+    rig.until(TIMEOUT, "chunkd has ended the pull", lambda: any(
+        "pull canceled" in line and image.manifest in line for line in side.host.log("chunkd").splitlines()))
 
 
 def test_canceled_pull_pauses(sides):

@@ -99,8 +99,11 @@ final class PullHandler: Sendable {
                 return nil
             }
         } catch {
-            if Task.isCancelled { metrics.pulls.abandon(reference.canonical, request.manifestDigest) }
-            try Task.checkCancellation()
+            if Task.isCancelled {
+                metrics.pulls.abandon(reference.canonical, request.manifestDigest)
+                logger.info("pull canceled", metadata: ["manifest": "\(request.manifestDigest)"])
+                throw CancellationError()
+            }
             return await result(after: error, kind, request, reference)
         }
         // A pull has used megabytes of buffers. containerd does not wait for their return to the kernel.

@@ -21,6 +21,8 @@ final class PendingLayers: Sendable {
 
     /// Time for which `Prepare` waits for a layer.
     static let prepareLimit: Duration = .seconds(1)
+    /// A pull whose `Stat` has not come after this time was canceled before it.
+    private static let statLimit: Duration = .seconds(10)
 
     private let ledger: SnapshotLedger
     private let host: any PullHost
@@ -89,7 +91,13 @@ final class PendingLayers: Sendable {
                 state.table.add(attempt: number, for: record, at: key, hasLease: caller.hasLease)
                 return true
             }
-            if isPending { return true }
+            if isPending {
+                Task {
+                    try await Task.sleep(for: Self.statLimit)
+                    if state.withLock({ $0.table.abandon(attempt: number, at: key) }) { stop([number]) }
+                }
+                return true
+            }
             await unmark(key)
             guard hasEnded() else {
                 stop([number])

@@ -145,6 +145,15 @@ struct PendingTable {
         entries[number].flatMap { $0.waiters == 1 && $0.announced == 0 ? $0.attempts : nil }
     }
 
+    /// Gives a layer up if this is its only attempt, and no `Stat` waits for it. Returns whether it did.
+    mutating func abandon(attempt: Int, at key: Key) -> Bool {
+        guard let number = current[key], entries[number]?.attempts == [attempt], entries[number]?.waiters == 0 else {
+            return false
+        }
+        entries[number] = entries[number].map { Entry(key: key, record: nil, since: $0.since, phase: .failed) }
+        return true
+    }
+
     mutating func leave(_ number: Int) {
         entries[number]?.waiters -= 1
         dropIfUnused(number)
