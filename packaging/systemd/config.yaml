@@ -35,7 +35,7 @@
 # credentials:
 #   # Where to keep the credentials that containerd sends to the mirror, for lazy reads of that repository until its images are complete.
 #   fromPulls: off
-#   # Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads and repairs while the node has an image of that repository.
+#   # Where to keep a volume's Secret or chunkctl's Hub token or S3 credentials, for lazy reads of that repository until its images and models are complete.
 #   fromRequests: disk
 #   # The kubelet's credential provider configuration. Its plugins renew expired credentials. Empty: none.
 #   providerConfig: ""
@@ -243,7 +243,7 @@
 #   shards: 4
 #   # How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage.
 #   deadline: auto
-#   # How long a read may wait while chunkd is not running. Outside an outage, no read waits longer than both deadlines combined.
+#   # How long a read may wait while chunkd is not running or hangs. Outside an outage, no read waits longer than both deadlines combined.
 #   agentAwayDeadline: 120s
 #   # Kernel read-ahead of mounted images.
 #   readAhead: 512KiB
