@@ -108,6 +108,21 @@ private func record(_ number: UInt32, used: Double = 0, isPinned: Bool = false, 
         #expect(!isHidden())
     }
 
+    @Test(arguments: [1, 2] as [UInt32]) func aHolderCopiesPrivateChunksOnlyWithinARepository(retained: UInt32) throws {
+        for (number, name) in [(1, "victim"), (2, "thief")] as [(UInt32, String)] {
+            add(number, blobs: [number])
+            table.states[digest(number)]?.repository = try Reference("example.test/\(name)")
+        }
+        #expect(table.mayCopy(from: key(1), to: key(2)), "both are the node's own")
+        table.apply(.retained, to: digest(retained))
+        #expect(!table.mayCopy(from: key(1), to: key(2)))
+        table.states[digest(1)]?.isPublic = true
+        #expect(table.mayCopy(from: key(1), to: key(2)))
+        table.states[digest(1)]?.isPublic = false
+        table.states[digest(2)]?.repository = try Reference("example.test/victim")
+        #expect(table.mayCopy(from: key(1), to: key(2)))
+    }
+
     @Test func aPullProvesAccessOnlyUpToItsHighestLayer() async throws {
         try await withDependencies { dependencies in
             let diffIDs: [Digest] = (1...3).map { key($0).blob }

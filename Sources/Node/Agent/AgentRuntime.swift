@@ -198,10 +198,11 @@ package final class AgentRuntime: Sendable {
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans, services: services)
-        try Thread.start("fetch", stackSize: 512 << 10) { [decoders] in
+        try Thread.start("fetch", stackSize: 512 << 10) { [decoders, table = images.table] in
             FetchEngine(
                 fetching, fetchQueue: fetchQueue, sources: sources, catalogue: catalogue, arena: arena,
-                decoders: decoders, spans: spans, metrics: metrics, logger: logger
+                decoders: decoders, spans: spans, metrics: metrics, logger: logger,
+                mayCopy: { await table.mayCopy(from: $0, to: $1) }
             ).run()
         }.detach()
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")

@@ -140,7 +140,9 @@ import Zstandard
 
     @Test mutating func onlyResidentCopiesAreSources() throws {
         let scratch = try TemporaryDirectory()
-        let locator = ChunkLocator(catalogue: try Catalogue(path: scratch.path + "/db"), peers: nil, metrics: metrics)
+        let locator = ChunkLocator(
+            catalogue: try Catalogue(path: scratch.path + "/db"), peers: nil, metrics: metrics,
+            mayCopy: { _, _ in true })
         let (wanted, absent, resident) = (try addBlob(1), try addBlob(2), try addBlob(3, resident: 1))
         let locations = [wanted, absent, resident].map { ChunkLocation(blob: blobTable[$0].key, chunk: 0) }
         let located = locator.sources(for: [(ChunkKey(wanted, 0), locations)], blobTable, scheduler)

@@ -9,7 +9,8 @@ import pytest
 import rig
 from fleet.scene import equal
 from models.support import TOKEN, WEIGHTS
-from rig.memory_registry import LOGIN, MemoryRegistry, digest
+from rig.container_host import index
+from rig.memory_registry import LOGIN, Layer, MemoryRegistry, digest
 from tenants.test_sources import OpenHandler
 
 from .pools import PATIENCE, eventually
@@ -101,6 +102,19 @@ def test_manifest_in_another_repository(pools, kind):
     assert image.manifest in holder.images()
     check()
     assert mounts_volume(holder, image.reference, credentials=LOGIN)
+
+
+def test_index_of_another_build(pools):
+    """The signed index of a later build names the retained image's chunks. Its copy is in a repository with zeros for the layer."""
+    holder, image, _ = retained(pools, "oci")
+    files = pools.files[image.layers[0].diff_id]
+    secret = max(files, key=lambda name: len(files[name]) * (name != "busybox"))
+    layer = Layer.of_files({secret: files[secret], "new": b"later"})
+    later = index(pools.image("thief", pools.layer(), layer, registry=pools.other_registry))
+    pools.other_registry.content["thief"][layer.digest] = bytes(len(layer.blob))
+    holder.containerd.pull(later)
+    with holder.containerd.container(later) as container, pytest.raises(OSError, match="Input/output error"):
+        (container.root / secret).read_bytes()
 
 
 def test_rollback_and_upgrade(pools, previous):

@@ -5,20 +5,32 @@ import FetchScheduling
 import OCISpec
 import Telemetry
 
+/// Whether the images of one blob may have the chunks of another.
+package typealias CopyCheck = @Sendable (_ source: BlobKey, _ target: BlobKey) async -> Bool
+
 /// Finds the sources of chunks other than their repositories: copies in local blobs, and peers.
 struct ChunkLocator: Sendable {
     let catalogue: Catalogue
     let peers: (any PeerFetcher)?
     let metrics: AgentMetrics
+    let mayCopy: CopyCheck
 
-    /// Asks the catalogue for other locations of these chunks.
-    func locations(of chunks: [(key: ChunkKey, digest: Digest)]) async -> [(ChunkKey, [ChunkLocation])] {
+    /// Asks the catalogue for other locations of these chunks, from which they may be copied.
+    func locations(of chunks: [(key: ChunkKey, blob: BlobKey, digest: Digest)]) async -> [(ChunkKey, [ChunkLocation])] {
         var found: [[ChunkLocation]] = []
         do throws(CatalogueError) { found = try await catalogue.locations(of: chunks.map(\.digest)) } catch {
             // The error can be ignored: the registry still has the chunks.
             metrics.catalogueErrors[error.reason].increment()
         }
-        return chunks.enumerated().map { ($1.key, $0 < found.count ? found[$0] : []) }
+        var verdicts: [[BlobKey]: Bool] = [:]
+        for (chunk, locations) in zip(chunks, found) {
+            for source in locations.map(\.blob) where source != chunk.blob && verdicts[[source, chunk.blob]] == nil {
+                verdicts[[source, chunk.blob]] = await mayCopy(source, chunk.blob)
+            }
+        }
+        return chunks.enumerated().map { number, chunk in
+            (chunk.key, number < found.count ? found[number].filter { verdicts[[$0.blob, chunk.blob]] != false } : [])
+        }
     }
 
     /// Asks the catalogue for further repositories of these stored blobs.

@@ -61,7 +61,8 @@ package final class FetchEngine {
 
     package init(
         _ settings: Settings, fetchQueue: FetchEventQueue, sources: SourceTable, catalogue: Catalogue, arena: Arena,
-        decoders: DecodePool, spans: SpanRecorder, metrics: AgentMetrics, logger: Logger
+        decoders: DecodePool, spans: SpanRecorder, metrics: AgentMetrics, logger: Logger,
+        mayCopy: @escaping CopyCheck = { _, _ in true }
     ) {
         self.settings = settings
         self.fetchQueue = fetchQueue
@@ -69,7 +70,7 @@ package final class FetchEngine {
         self.metrics = metrics
         self.logger = logger
         scheduler = FetchScheduler(limits: settings.limits, seed: Monotonic.now.nanoseconds)
-        locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics)
+        locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics, mayCopy: mayCopy)
         ranges = RangeRunner(
             arena: arena, limits: settings.slots, decoders: decoders, results: fetchQueue, metrics: metrics,
             logger: logger)
@@ -320,7 +321,9 @@ package final class FetchEngine {
                 continue
             }
             let asked = keys.compactMap { key in
-                blobTable[key.blob].description.map { (key, $0.layout.index[key.chunk].digest) }
+                blobTable[key.blob].description.map {
+                    (key, blobTable[key.blob].key, $0.layout.index[key.chunk].digest)
+                }
             }
             Task { [locator, fetchQueue, formLookup = formLookups.last] in
                 let locations: [(ChunkKey, [ChunkLocation])] = await locator.locations(of: asked)

@@ -57,6 +57,17 @@ package final class ImageTable {
         return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
     }
 
+    /// Whether one blob may get chunks from another. Anyone can bring a copy of an index that names a private image's chunks.
+    /// So they are never copied between repositories on behalf of a holder, neither from nor to what it only retains.
+    package func mayCopy(from source: BlobKey, to target: BlobKey) -> Bool {
+        let (hidden, targets) = (possiblyRetained, states.images(with: target))
+        let isForHolder = !hidden.isEmpty && targets.isSubset(of: hidden)
+        return states.images(with: source).contains { image in
+            guard isForHolder || hidden.contains(image), let state = states[image], !state.isPublic else { return true }
+            return state.repository.map { own in targets.contains { states[$0]?.repository?.name == own.name } } == true
+        }
+    }
+
     /// Makes an image the node's own. Returns whether it was retained or withheld.
     @discardableResult
     package func claim(_ digest: Digest) -> Bool {
