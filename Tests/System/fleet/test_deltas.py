@@ -9,7 +9,7 @@ from rig.memory_registry import Layer, busybox
 
 from .scene import MEBIBYTE, equal, without_indexer
 
-SIZE = 12 * MEBIBYTE
+SIZE, SAMPLED = 12 * MEBIBYTE, "sampled"
 WIRE, APPLIED, FAILED = "chunkd_peer_received_wire_bytes_total", *(f'chunkd_peer_deltas_total{{result="{result}"}}'
                                                                    for result in ("applied", "failed"))
 
@@ -27,13 +27,14 @@ def builds(scene, old_repository, new_repository=None):
 
 
 def prefetch(node, image):
-    """Returns by how much the node's counters grew."""
+    """Returns by how much the node's counters grew, and under SAMPLED how much of WIRE a pull needed to measure its source."""
     before = {name: node.metric(name) for name in (WIRE, APPLIED, FAILED, "chunkd_plain_pull_bytes_total")}
     if is_private := "/private/" in image.reference:
         # Only a pull has the credentials.
         node.containerd.pull(image)
+    sampled = node.metric(WIRE) - before[WIRE]
     node.control("prefetch", image.manifest if is_private else image.reference)
-    return {name: node.metric(name) - value for name, value in before.items()}
+    return {name: node.metric(name) - value for name, value in before.items()} | {SAMPLED: sampled}
 
 
 def test_deltas(scene):
@@ -48,7 +49,9 @@ def test_deltas(scene):
     scene.fleet.restart(first, second)
     equal(second.metric("chunkd_plain_pull_bytes_total"), 0)
     grown = prefetch(second, new)
-    assert grown[WIRE] < SIZE / 20 and grown[APPLIED] > 10 and not grown[FAILED], grown
+    # Like a replay, the samples take no deltas on a fast link. They are a part of what a start is assumed to read.
+    assert grown[SAMPLED] < SIZE / 4, grown
+    assert grown[WIRE] - grown[SAMPLED] < SIZE / 20 and grown[APPLIED] > 10 and not grown[FAILED], grown
     # The config counts too, since it went through the mirror.
     assert 0 <= grown["chunkd_plain_pull_bytes_total"] - len(new.layers[0].blob) < 1000, grown
     equal(scene.run(second, new), ["lazy"])
