@@ -87,14 +87,15 @@ def test_fast_source(scene):
 
 
 def test_slow_source(scene):
-    shell, data = scene.layer(0, busybox=busybox()), scene.layer(12)
+    shell, data = scene.layer(0, busybox=busybox()), scene.layer(16)
     image = scene.image(shell, data)
     scene.registry.rate = SLOW
     # Otherwise hydration might leave the reader nothing to wait for.
     with scene.without_background():
         scene.containerd.pull(image)
         missing = {blob["digest"]: blob["rawBytes"] - blob["residentBytes"] for blob in scene.host.images()[image.manifest]["blobs"]}
-        assert 0 < missing[data.diff_id] <= MOST_MISSING, missing
+        # Once the source has proven slow, the start is assumed to read everything.
+        assert 0 < missing[data.diff_id] <= MOST_MISSING / 3, missing
         scene.registry.rate = 4 * SLOW
         with scene.containerd.container(image) as container:
             scene.read(container, data)

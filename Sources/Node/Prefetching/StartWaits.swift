@@ -19,6 +19,9 @@ package final class StartWaits {
     private static let promptTime: Duration = .seconds(1)
     private static let intervals: (prompt: Duration, later: Duration) = (.milliseconds(10), .milliseconds(250))
     private static let pauseAfterFailure: Duration = .seconds(1)
+    /// A source that has kept a pull waiting for this long is slow. A wrong guess at what the start reads would then cost
+    /// the program too much time, so it is assumed to read everything.
+    private static let guessTime: Duration = .seconds(6)
 
     private let dependencies: ImageDependencies
     private let table: ImageTable
@@ -78,7 +81,8 @@ package final class StartWaits {
         var blobs: [BlobProgress] = await queue.progress(of: keys)
         let began: ContinuousClock.Instant = .now
         var hasTrace: Bool = replayer.tracedChunks[image] != nil
-        var demands: [StartDemand] = demands(of: image, blobs)
+        var isSlow = false
+        var demands: [StartDemand] = demands(of: image, blobs, isSlow: false)
         var wait = StartWait(Self.needs(demands, blobs), isUndisturbed: isUndisturbed, now: .zero)
         var round: Round?
         defer { round?.cancel() }
@@ -100,9 +104,13 @@ package final class StartWaits {
             // While chunkgate is being replaced, the last known state counts.
             let found: [BlobProgress] = await queue.progress(of: keys)
             blobs = blobs.map { old in found.first { $0.key == old.key } ?? old }
-            if !hasTrace, replayer.tracedChunks[image] != nil {
-                (hasTrace, demands) = (true, self.demands(of: image, blobs))
-                wait = StartWait(Self.needs(demands, blobs), isUndisturbed: isUndisturbed, now: .now - began)
+            let isTraced = replayer.tracedChunks[image] != nil
+            let isLate = ContinuousClock.now - began >= Self.guessTime
+            if isTraced && !hasTrace || isLate && !isSlow {
+                (hasTrace, isSlow) = (isTraced, isLate)
+                demands = self.demands(of: image, blobs, isSlow: isSlow)
+                wait = StartWait(
+                    Self.needs(demands, blobs), isUndisturbed: isUndisturbed && !isSlow, now: .now - began)
                 round.take()?.cancel()
                 continue
             }
@@ -114,14 +122,15 @@ package final class StartWaits {
         return wait.verdict == .fail ? .fail : .proceed
     }
 
-    private func demands(of image: Digest, _ blobs: [BlobProgress]) -> [StartDemand] {
+    private func demands(of image: Digest, _ blobs: [BlobProgress], isSlow: Bool) -> [StartDemand] {
         // Nodes that pull together sample the same chunks, so that the registry sends them once. A later node takes
         // others, or the earlier samples would make its peers look like a fast source of everything.
         let position: Double = ((WallClock.seconds / 10).rounded(.down) * 0.618).truncatingRemainder(dividingBy: 1)
         // Without hydration, the node downloads nothing on a guess.
-        let unknown: [Range<Int>]? = hydrator.hydrates(image) && fits(image) ? nil : []
+        let guesses = hydrator.hydrates(image) && fits(image)
         return blobs.map {
-            StartDemand($0.layout, traced: replayer.tracedChunks[image]?[$0.key] ?? unknown, position: position)
+            let unknown: [Range<Int>]? = !guesses ? [] : isSlow ? [0..<$0.layout.index.count] : nil
+            return StartDemand($0.layout, traced: replayer.tracedChunks[image]?[$0.key] ?? unknown, position: position)
         }
     }
 
