@@ -69,9 +69,9 @@ def notes(*options: str) -> str:
 
 
 def check_notes() -> None:
-    expect(notes().startswith("No image uses chunkd yet"), "the notes of an installation without a mode do not begin with that")
+    expect(notes().startswith("New pods do not use chunkd"), "the notes of an installation without a mode do not begin with that")
     text = notes("--set=containerd.defaultSnapshotter=true,retain.size=1Gi,retain.nodes.label=pool")
-    expect(text.startswith("chunkd ") and "chunkd yet" not in text, "the notes overlook the snapshotter")
+    expect(text.startswith("chunkd ") and "not use chunkd" not in text, "the notes overlook the snapshotter")
     expect("retain.nodes.values is empty" in text, "the notes do not say that every node is a holder")
 
 

@@ -126,11 +126,11 @@ struct ChartHook: Sendable {
             }
             let desired: Int = sets.reduce(0) { $0 &+ ($1.status?.desiredNumberScheduled ?? 0) }
             if move.isOver(desired: desired) { return }
-            if !move.waiting.isSubset(of: reported) {
+            if !move.waiting.isEmpty, move.waiting != reported {
                 say(
                     "waiting for nodes to complete their images (kubectl logs POD -c gate): \(Self.abridged(move.waiting))"
                 )
-                reported.formUnion(move.waiting)
+                reported = move.waiting
             }
             if sets.allSatisfy({ $0.stayingPatch != nil && $0.isObserved }) {
                 for name in move.outdated { await delete("\(podsPath)/\(KubernetesClient.escaped(name))") }

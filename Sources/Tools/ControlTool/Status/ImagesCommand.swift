@@ -107,7 +107,8 @@ enum ImagesText {
                 name(references(of: image)), image.manifestDigest.short,
                 state(of: image) + (preheated.contains(image.manifestDigest) ? ", preheated" : ""),
                 Table.bytes(image.rawBytes),
-                Table.bytes(image.residentBytes), Table.percent(image.residentBytes, of: image.rawBytes),
+                Table.bytes(image.residentBytes),
+                image.lowerLayersOnly == true ? "-" : Table.percent(image.residentBytes, of: image.rawBytes),
             ]
         }
         return Table.render(
