@@ -140,8 +140,8 @@ in_namespace "$PREFIX-reg" "$PROGRAMS/chunkctl" image index "$image" --config "$
 [ "$(registry_digest)" = "$digest" ] || fail "indexing changed the image's digest"
 say "the image's digest is unchanged: $digest"
 
-step "Node 1 starts a container before the image is downloaded, over a link of 8 Mbit/s"
-limit_link "$PREFIX-reg" 8mbit
+step "Node 1 starts a container before the image is downloaded: chunkctl limits --prefetch 1MiB/s slows the rest"
+control 1 limits --prefetch 1MiB/s >/dev/null
 pull 1
 run 1 hello | show
 # Not from the registry's log, which lacks the responses that are under way.
@@ -149,7 +149,7 @@ received=$(ip -n "$PREFIX-n1" -s -j link show eth0 | jq '.[0].stats64.rx.bytes')
 say "node 1: received $(mib "$received") of $(mib "$size"), and downloads the rest in the background"
 [ "$received" -lt $((size / 4)) ] || fail "the start was not lazy"
 control 1 images | show
-limit_link "$PREFIX-reg" off
+control 1 limits --prefetch none >/dev/null
 
 step "At full speed, a second container on node 1 reads every file"
 check_files 1
