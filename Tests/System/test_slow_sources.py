@@ -106,6 +106,18 @@ def test_slow_source(scene):
     assert "for the registry" in (text := scene.host.text("stat")), text
 
 
+def test_beside_stalled_tenants(scene):
+    """The hydration of their images has all the slots that the registry allows for background work."""
+    layers = [[scene.layer(0.2) for _ in range(4)] for _ in range(3)]
+    stalled, image = [scene.image(*each) for each in layers], scene.image(scene.layer(24))
+    with scene.registry.holding(*itertools.chain(*layers)):
+        for each in stalled:
+            scene.containerd.pull(each)
+        # Twice the delay of their hydration.
+        time.sleep(2)
+        scene.begin_pull(image).result(25)
+
+
 def test_trace(scene):
     """The start reads little of a large image."""
     layer = scene.layer(24)

@@ -84,10 +84,16 @@ package final class StartWaits {
         var isSlow = false
         var demands: [StartDemand] = demands(of: image, blobs, isSlow: false)
         var wait = StartWait(Self.needs(demands, blobs), isUndisturbed: isUndisturbed, now: .zero)
-        var round: Round?
+        var (round, bytes, isLate): (Round?, [Double], Bool) = (nil, [], false)
         defer { round?.cancel() }
         while wait.verdict == .wait, table.states[image] != nil {
-            let current: Round = round ?? fetch(wait.beginRound(), of: image, demands, blobs)
+            if round == nil { bytes = wait.beginRound() }
+            if !isLate, ContinuousClock.now - began >= Self.promptTime {
+                // The same round goes on at a higher rank, since other tenants' slow downloads may have all slots.
+                isLate = true
+                round.take()?.cancel()
+            }
+            let current: Round = round ?? fetch(bytes, of: image, demands, blobs, isLate: isLate)
             round = current
             let outcome: BulkJob.Outcome?
             do {
@@ -105,9 +111,9 @@ package final class StartWaits {
             let found: [BlobProgress] = await queue.progress(of: keys)
             blobs = blobs.map { old in found.first { $0.key == old.key } ?? old }
             let isTraced = replayer.tracedChunks[image] != nil
-            let isLate = ContinuousClock.now - began >= Self.guessTime
-            if isTraced && !hasTrace || isLate && !isSlow {
-                (hasTrace, isSlow) = (isTraced, isLate)
+            let isTooLate = ContinuousClock.now - began >= Self.guessTime
+            if isTraced && !hasTrace || isTooLate && !isSlow {
+                (hasTrace, isSlow) = (isTraced, isTooLate)
                 demands = self.demands(of: image, blobs, isSlow: isSlow)
                 wait = StartWait(
                     Self.needs(demands, blobs), isUndisturbed: isUndisturbed && !isSlow, now: .now - began)
@@ -138,14 +144,15 @@ package final class StartWaits {
         zip(demands, blobs).map { $0.need(isResident: $1.isResident) }
     }
 
-    private func fetch(_ bytes: [Double], of image: Digest, _ demands: [StartDemand], _ blobs: [BlobProgress]) -> Round
-    {
+    private func fetch(
+        _ bytes: [Double], of image: Digest, _ demands: [StartDemand], _ blobs: [BlobProgress], isLate: Bool
+    ) -> Round {
         let portions: [FetchEventQueue.Portion] = blobs.indices.flatMap { number in
             demands[number].next(bytes: bytes[number], isResident: blobs[number].isResident)
                 .map { FetchEventQueue.Portion(blobs[number].key, $0) }
         }
         return SingleFlight<Digest, BulkJob.Outcome>().begin(image) { [queue = dependencies.fetchQueue] in
-            await queue.fetchForStart(portions)
+            await queue.fetchForStart(portions, isLate: isLate)
         }.flight
     }
 }

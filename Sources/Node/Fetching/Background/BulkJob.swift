@@ -9,6 +9,8 @@ package struct BulkJob {
         /// One pass, for which the pull of a container waits. It measures what a reader would get, so the limit of
         /// prefetches does not apply.
         case start
+        /// The same for a pull that is already late. It does not queue behind the background work of other tenants.
+        case lateStart
         /// One pass in the order of an access trace, at the same time as the readers that it is for.
         case replay
         /// One pass, as fast as possible.
@@ -18,7 +20,16 @@ package struct BulkJob {
         /// One pass, only from peers that have the chunks, and only while nothing more urgent is pending.
         case retention
 
-        var rank: FetchRank { self == .start ? .readAhead : self == .replay ? .replay : .background }
+        var isStart: Bool { self == .start || self == .lateStart }
+
+        var rank: FetchRank {
+            switch self {
+            case .lateStart: .relayed
+            case .start: .readAhead
+            case .replay: .replay
+            case .prefetch, .hydration, .retention: .background
+            }
+        }
     }
 
     /// The result of a job, so far or at its end.
@@ -105,14 +116,14 @@ package struct BulkJob {
             else {
                 portion += 1
                 offset = 0
-                if keys.isEmpty || kind == .replay || kind == .start { continue }
+                if keys.isEmpty || kind == .replay || kind.isStart { continue }
                 break
             }
             let key = ChunkKey(entry.id, chunk)
             offset += 1
             if entry.isResident(key.chunk) { continue }
             // The chunk is already on its way for another purpose. A prefetch or a start waits for it as well.
-            if kind != .prefetch, kind != .start, isPending(key) { continue }
+            if kind != .prefetch, !kind.isStart, isPending(key) { continue }
             keys.append(key)
             total += index[key.chunk].size
         }

@@ -186,9 +186,8 @@ struct BulkJobs {
         let window: Int = link.bulkChunks
         let room: Int = window - jobs[number].outstanding.count
         // Chunks are asked for in batches, so that ranges are long.
-        guard room >= window / 2, scheduler.pendingSpeculative + room <= scheduler.limits.otherChunks else {
-            return nil
-        }
+        let pending = kind == .lateStart ? scheduler.pendingRelayed : scheduler.pendingSpeculative
+        guard room >= window / 2, pending + room <= scheduler.limits.otherChunks else { return nil }
         if kind == .retention, scheduler.urgentDemand > 0 || scheduler.pendingSpeculative > scheduler.pendingBackground
         {
             return nil
@@ -230,7 +229,7 @@ struct BulkJobs {
             metrics.traces.chunks.increment(by: UInt64(next.keys.count))
             metrics.traces.bytes.increment(by: UInt64(next.bytes))
             jobs[number].outcome.asked += UInt64(next.keys.count)
-        case .prefetch, .start: retained.subtract(next.keys)
+        case .prefetch, .start, .lateStart: retained.subtract(next.keys)
         case .retention: retained.formUnion(next.keys)
         }
         jobs[number].outstanding.formUnion(next.keys)

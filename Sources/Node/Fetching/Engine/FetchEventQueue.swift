@@ -245,7 +245,9 @@ package final class FetchEventQueue: Sendable {
     }
 
     /// Fetches the absent ones of these chunks as if a reader were about to. It returns and is cancelled like `prefetch`.
-    package func fetchForStart(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.start, portions) }
+    package func fetchForStart(_ portions: [Portion], isLate: Bool) async -> BulkJob.Outcome {
+        await run(isLate ? .lateStart : .start, portions)
+    }
 
     /// Copies the absent ones of these chunks from peers. It returns and is cancelled like `prefetch`.
     package func retain(_ portions: [Portion]) async -> BulkJob.Outcome { await run(.retention, portions) }
