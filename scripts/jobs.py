@@ -142,7 +142,7 @@ TEST = [
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("mirror-streams", 15, f"{PYTEST}/test_mirror_streams.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
-    Job("retention", 40, f"{PYTEST}/retention", ROOT),
+    Job("retention", 50, f"{PYTEST}/retention", ROOT),
     Job("peers", 30, f"scripts/pytest {FAST_PEERS}", ROOT),
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
@@ -182,7 +182,7 @@ LONG = [
     *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100", ROOT) for engine in OLDER_ENGINES),
     Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT, waits=True),
     Job("installer-1.7", 200, f"Tests/Packaging/check-installer {PROGRAMS} 1.7", ROOT),
-    Job("slow-sources-long", 110, f"{PYTEST}/test_slow_sources.py -m long", ROOT, waits=True),
+    Job("slow-sources-long", 160, f"{PYTEST}/test_slow_sources.py -m long", ROOT, waits=True),
     Job("slow-sources-1.7", 45, f"{PYTEST}/test_slow_sources.py --containerd 1.7", ROOT, waits=True),
     Job("pulls-1.7", 90, f"{PYTEST}/test_pulls.py --containerd 1.7", ROOT, waits=True),
     *(Job(f"histories-{version}", 930, f"{HISTORIES} {version} --seconds 900 --keep-going", ROOT, waits=True)
@@ -203,6 +203,7 @@ LONG = [
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-soak", 900, f"{PYTEST}/layers/test_soak.py -m long", ROOT),
     Job("layers-tools", 600, f"{PYTEST}/layers/test_tools.py -m long", ROOT, downloads=True),
+    Job("layers-plain-host", 20, f"{PYTEST}/layers/test_plain_host.py -m long", ROOT),
     Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
     Job("layers-builds", 60, f"{PYTEST}/layers/test_builds.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),

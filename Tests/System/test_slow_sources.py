@@ -106,6 +106,7 @@ def test_slow_source(scene):
     assert "for the registry" in (text := scene.host.text("stat")), text
 
 
+@pytest.mark.long
 def test_beside_stalled_tenants(scene):
     """The hydration of their images has all the slots that the registry allows for background work."""
     layers = [[scene.layer(0.2) for _ in range(4)] for _ in range(3)]
@@ -135,6 +136,7 @@ def test_trace(scene):
     assert scene.missing(traced) > 1.5 * MOST_MISSING, scene.explained(traced)
 
 
+@pytest.mark.long
 def test_retry_waits_too(scene):
     """containerd then has all snapshots, and chunkgate the image. Another image on the same base does not wait for it."""
     base = scene.layer(0.1)

@@ -58,6 +58,7 @@ def test_read_outlasts_a_hanging_agent(scene, host):
         assert read.result(TIMEOUT) == content
 
 
+@pytest.mark.long
 def test_mirror_watchdog(scene, host):
     """As chunkd-mirror.service runs it."""
     port = int(host.settings["mirror"]["listen"].split(":")[1])

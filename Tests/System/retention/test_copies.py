@@ -65,7 +65,7 @@ def is_pulled(node, reference, login):
     return False
 
 
-@pytest.mark.parametrize("supplier", ["peer", "holder", pytest.param("trusted holder", marks=pytest.mark.long)])
+@pytest.mark.parametrize("supplier", ["peer", *(pytest.param(kind, marks=pytest.mark.long) for kind in ("holder", "trusted holder"))])
 def test_manifest_and_config_open_nothing(pools, supplier):
     pools.registry.RequestHandlerClass = ViewerHandler
     pools.fleet.cluster_settings["trustHolders"] = supplier == "trusted holder"

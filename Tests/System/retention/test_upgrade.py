@@ -2,11 +2,13 @@
 
 import json
 
+import pytest
 from fleet.scene import MEBIBYTE, equal
 
 from .pools import eventually
 
 
+@pytest.mark.long
 def test_full_holders_take_new_images_after_their_restarts(pools):
     """Each holder fits two images, which have about 4 MiB with their BusyBox."""
     holders, worker = pools.add_holders(2, "10MiB"), pools.add()
