@@ -94,14 +94,14 @@ def test_disk_at_the_kubelets_threshold_is_explained(pools):
 
 
 def test_full_budget_during_a_rollback(pools, previous):
-    """The older holder would keep two copies of fewer images. Both must come to rest on the same ones."""
+    """The budgets fit one copy of each image. The holders of both releases must come to rest on the same choice."""
     holders = [pools.add(previous, cluster={"retain": "32MiB"}), *pools.add_holders(1, "32MiB")]
     worker = pools.add(previous)
     images = [retained(pools, worker, f"app-{number}", 10) for number in range(4)]
-    pools.await_state(images[-1].manifest)
+    pools.await_state(images[-1].manifest, 1)
     time.sleep(SETTLING)
     before = sum(holder.metric(RECEIVED) for holder in holders)
     time.sleep(2 * SETTLING)
     assert (moved := sum(holder.metric(RECEIVED) for holder in holders) - before) < MEBIBYTE, f"{moved} bytes were moved"
-    pools.night(holders[0])
+    pools.night()
     pools.check_morning(images[-1])

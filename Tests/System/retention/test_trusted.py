@@ -178,8 +178,7 @@ def test_rollback_of_a_trusted_holder(pools, previous):
         stored = set(holder.images())
         holder.power_off()
         holder.programs = previous
-        del holder.arguments, holder.settings["cluster"]["trustHolders"]
-        holder.configure()
+        del holder.arguments
         holder.power_on()
         equal(set(holder.images()), stored)
         tenant = pools.add()
