@@ -54,14 +54,14 @@ import Testing
             "spec":{"selector":{"matchLabels":{"a":"b"}}},
             "status":{"observedGeneration":1,"desiredNumberScheduled":2}}
             """)
-        cluster.set("\(Node.path)/a", Fixture.node("a"))
-        cluster.set("\(Node.path)/down", Fixture.node("down", taints: [], ready: "Unknown"))
+        cluster.set("\(KubernetesNode.path)/a", Fixture.node("a"))
+        cluster.set("\(KubernetesNode.path)/down", Fixture.node("down", taints: [], ready: "Unknown"))
         for node in ["a", "down"] { cluster.set("\(FakeCluster.pods)/\(node)", Fixture.pod(on: node)) }
     }
 
     @Test func aNodeWhoseNetworkAndLabelComeLateLearnsItsZone() async throws {
         cluster.state.withLock { $0.isDown = true }
-        cluster.set("\(Node.path)/a", Fixture.node("a"))
+        cluster.set("\(KubernetesNode.path)/a", Fixture.node("a"))
         let pod = pod(["NODE": "a", "LABEL": "zone"])
         let reader = try LabelReader(pod, say: output.say)
         let task = Task { try await reader.follow() }
@@ -72,7 +72,8 @@ import Testing
             return state.reads
         }
         try #require(await eventually { cluster.state.withLock { $0.reads } > reads })
-        cluster.set("\(Node.path)/a", Fixture.node("a", metadata: #""labels":{"zone":"eu-1a","pool":"gpu"},"#))
+        cluster.set(
+            "\(KubernetesNode.path)/a", Fixture.node("a", metadata: #""labels":{"zone":"eu-1a","pool":"gpu"},"#))
         #expect(await eventually { pod.zone == "eu-1a" })
         #expect(pod.text(of: "/run/labels/labels") == nil)
         try pod.write("- {image: r.example/a, nodeSelector: {pool: gpu}}", to: "/etc/chunkd/preheat/images.yaml")
@@ -84,7 +85,9 @@ import Testing
     @Test func aMirrorLearnsOfTheImagesFromBeforeItsPod() async throws {
         let images = #"[{"names":["r.example/a@sha256:1","r.example/a:1"]},{"names":null}]"#
         let info = #"{"containerRuntimeVersion":"containerd://2.1.4"}"#
-        cluster.set("\(Node.path)/a", #"{"metadata":{"name":"a"},"status":{"images":\#(images),"nodeInfo":\#(info)}}"#)
+        cluster.set(
+            "\(KubernetesNode.path)/a", #"{"metadata":{"name":"a"},"status":{"images":\#(images),"nodeInfo":\#(info)}}"#
+        )
         let pod = pod(["NODE": "a", "CONTAINERD_IMAGES": "/run/labels/images"])
         let reader = try LabelReader(pod, say: output.say)
         let task = Task { try await reader.follow() }
@@ -95,7 +98,7 @@ import Testing
 
     @Test(arguments: ["system", "other"])
     func aMirrorLearnsWhetherItIsInTheHoldersPool(pool: String) async throws {
-        cluster.set("\(Node.path)/a", Fixture.node("a", metadata: #""labels":{"pool":"\#(pool)"},"#))
+        cluster.set("\(KubernetesNode.path)/a", Fixture.node("a", metadata: #""labels":{"pool":"\#(pool)"},"#))
         let pod = pod(["NODE": "a", "HOLDER_LABEL": "pool", "HOLDER_VALUES": "stable,system"])
         try pod.write("pool=stable", to: PodEnvironment.holderLabelFile)
         let reader = try LabelReader(pod, say: output.say)

@@ -13,7 +13,7 @@ import Testing
 @Suite struct ServingTests {
     private let key: BlobKey
     private let layout: BlobLayout
-    private let state: BlobTable
+    private let state: SharedBlobTable
     private let id: WireID
     /// Of two names, who may have the other fetch and who may not.
     private let below: NodeName
@@ -26,7 +26,7 @@ import Testing
         layout = BlobLayout(raw: try ChunkIndex(chunks: chunks))
         id = WireID.blob(digest, index: digest, key: nil)
         let own = try #require(NodeName("own"))
-        var state = BlobTable(own: own)
+        var state = SharedBlobTable(own: own)
         state.swarms[key] = Swarm(id: id, key: nil, layout: layout)
         state.byID[id] = key
         self.state = state

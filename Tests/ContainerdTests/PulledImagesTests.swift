@@ -5,7 +5,7 @@ import Testing
 @Suite("Which images chunkd is told of") struct PulledImagesTests {
     private func source(_ name: String, from sources: Set<String>, on snapshotter: String = "chunkd") -> String? {
         PulledImages.source(
-            of: StoredImage(
+            of: ContainerdImage(
                 name: name, target: "index", manifest: "manifest", config: "config", layers: [], missingLayers: [],
                 snapshots: [snapshotter: "top"], sources: sources))
     }

@@ -74,7 +74,7 @@ import Testing
     }
 
     @Test func onlyExhaustedQuotasDelay() {
-        func delay(_ value: String) -> Duration? { RateLimit.delay(value, limit: .seconds(300)) }
+        func delay(_ value: String) -> Duration? { RateLimitHeader.delay(value, limit: .seconds(300)) }
         #expect(delay(#""pages";r=5;t=90, "api"; r=0; t=55"#) == .seconds(55))
         #expect(delay(#""api";r=0;t=9999"#) == .seconds(300))
         #expect(delay(#""api";r=0;t=-1"#) == nil)

@@ -3,11 +3,11 @@ import Testing
 
 @Suite struct RateSpellingTests {
     @Test(arguments: ["unlimited", "Unlimited", "NONE"])
-    func noLimitIgnoresCase(text: String) { #expect(Units.rate(text) == .some(nil)) }
+    func noLimitIgnoresCase(text: String) { #expect(SettingUnits.rate(text) == .some(nil)) }
 
     @Test(arguments: ["0", "0/s", "0B/s"])
     func zeroIsRejectedWithWhatToWrite(text: String) {
-        #expect(Units.rate(text) == .none)
-        #expect(Units.advice(forRate: text).contains("write unlimited"))
+        #expect(SettingUnits.rate(text) == .none)
+        #expect(SettingUnits.advice(forRate: text).contains("write unlimited"))
     }
 }

@@ -291,32 +291,32 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
 
 @Suite struct UnitsTests {
     @Test func sizesAreWholeNumbersOfBinaryUnits() {
-        #expect(Units.size("0") == 0)
-        #expect(Units.size("1B") == 1)
-        #expect(Units.size("512KiB") == 512 << 10)
-        #expect(Units.size("50GiB") == 50 << 30)
-        #expect(Units.size("16777215TiB") == 16_777_215 << 40)
+        #expect(SettingUnits.size("0") == 0)
+        #expect(SettingUnits.size("1B") == 1)
+        #expect(SettingUnits.size("512KiB") == 512 << 10)
+        #expect(SettingUnits.size("50GiB") == 50 << 30)
+        #expect(SettingUnits.size("16777215TiB") == 16_777_215 << 40)
         for text in ["", "1", "KiB", "-1KiB", "+1KiB", "1.5B", "1  KiB", "1kib", "1KB", "16777216TiB", "１KiB"] {
-            #expect(Units.size(text) == nil, "\(text)")
+            #expect(SettingUnits.size(text) == nil, "\(text)")
         }
     }
 
     @Test func durationsAndRatesNeedTheirUnits() {
-        #expect(Units.duration("200ms") == .milliseconds(200))
-        #expect(Units.duration("30s") == .seconds(30))
-        #expect(Units.duration("2h") == .seconds(7200))
-        #expect(Units.duration("7us") == .microseconds(7))
+        #expect(SettingUnits.duration("200ms") == .milliseconds(200))
+        #expect(SettingUnits.duration("30s") == .seconds(30))
+        #expect(SettingUnits.duration("2h") == .seconds(7200))
+        #expect(SettingUnits.duration("7us") == .microseconds(7))
         for text in ["", "5", "s", "1w", "-1s", "99999999999999999h"] {
-            #expect(Units.duration(text) == nil, "\(text)")
+            #expect(SettingUnits.duration(text) == nil, "\(text)")
         }
-        #expect(Units.rate("100MiB/s") == .some(.some(100 << 20)))
-        #expect(Units.rate("unlimited") == .some(nil))
-        for text in ["100MiB", "0/s", "0", "1/s", "/s"] { #expect(Units.rate(text) == nil, "\(text)") }
+        #expect(SettingUnits.rate("100MiB/s") == .some(.some(100 << 20)))
+        #expect(SettingUnits.rate("unlimited") == .some(nil))
+        for text in ["100MiB", "0/s", "0", "1/s", "/s"] { #expect(SettingUnits.rate(text) == nil, "\(text)") }
     }
 
     @Test func sizesAreWrittenAsTheyAreRead() {
         for bytes in [0, 1, 1023, 1024, 1536, 8 << 20, (8 << 20) + 1, 3 << 40] as [UInt64] {
-            #expect(Units.size(Units.text(size: bytes)) == bytes)
+            #expect(SettingUnits.size(SettingUnits.text(size: bytes)) == bytes)
         }
     }
 

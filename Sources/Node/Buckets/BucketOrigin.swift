@@ -5,7 +5,7 @@ import OCISpec
 import RegistryClient
 
 /// S3 and compatible stores as an origin of models: docs/internals/formats/buckets.md. Thread-safe.
-package final class BucketOrigin: Origin {
+package final class BucketOrigin: OriginService {
     package struct Configuration: Sendable {
         let endpoints: [BucketEndpoint]
         let environment: AWSEnvironment

@@ -74,7 +74,7 @@ struct LabelReader: Sendable {
         while remaining > 0 {
             var pause: Duration = .seconds(60)
             do {
-                let images = try await client.fetch(Node.Images.self, nodeRequest)
+                let images = try await client.fetch(KubernetesNode.Images.self, nodeRequest)
                 try pod.write(String(images.runtime.prefix(256)), to: Self.runtimeFile)
                 try pod.write(images.list, to: path)
                 remaining -= 1
@@ -99,13 +99,13 @@ struct LabelReader: Sendable {
 
     /// resourceVersion=0 spares etcd.
     private var nodeRequest: KubernetesClient.Request {
-        KubernetesClient.Request(.get, "\(Node.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")
+        KubernetesClient.Request(.get, "\(KubernetesNode.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")
     }
 
     private func labels() async throws(KubernetesError) -> [String: String] {
         var request: KubernetesClient.Request = nodeRequest
         request.accept = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
-        return try await client.fetch(Node.self, request).metadata.labels ?? [:]
+        return try await client.fetch(KubernetesNode.self, request).metadata.labels ?? [:]
     }
 
     private func noteHolderLabel(in labels: [String: String]) throws {

@@ -30,12 +30,12 @@ struct Condition: Decodable, Sendable {
     let reason: String?
 }
 
-struct Node: Decodable, Sendable {
+struct KubernetesNode: Decodable, Sendable {
     struct Taint: Decodable, Sendable { let key: String }
     struct Spec: Decodable, Sendable { let taints: [Taint]? }
     struct Status: Decodable, Sendable { let conditions: [Condition]? }
 
-    /// Apart from `Node`, since this list is most of its size.
+    /// Apart from `KubernetesNode`, since this list is most of its size.
     struct Images: Decodable, Sendable {
         struct Image: Decodable, Sendable { let names: [String]? }
         struct Info: Decodable, Sendable { let containerRuntimeVersion: String? }

@@ -50,7 +50,7 @@ package struct RegistryIndexStore: IndexStore {
             // Registries delete referrers whose subject is not in their repository.
             subject = nil
             annotations[LazyIndex.imageAnnotation] = image.digest.description
-            try await put(ArtifactManifest.configBytes, SHA256.hash(ArtifactManifest.configBytes))
+            try await put(ReferrerManifest.configBytes, SHA256.hash(ReferrerManifest.configBytes))
         case .ofImage(let reference):
             do throws(RegistryError) {
                 let attached: RegistryClient.Attached = try await registry.attach(
@@ -64,14 +64,14 @@ package struct RegistryIndexStore: IndexStore {
                 else { throw error }
             }
         }
-        let artifact: ArtifactManifest = try ArtifactManifest(
+        let artifact: ReferrerManifest = try ReferrerManifest(
             of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
         try await tag(artifact, of: image.digest)
         return (artifact.descriptor, .tag)
     }
 
     /// Stores an artifact under the first of the image's numbered tags that is free or that its signer may overwrite.
-    private func tag(_ artifact: ArtifactManifest, of image: Digest) async throws {
+    private func tag(_ artifact: ReferrerManifest, of image: Digest) async throws {
         let signer: String? = artifact.descriptor.annotations[LazyIndex.signerAnnotation]
         for number in 1...IndexSearch.maxIndexes {
             let tag: Reference = try repository.reference.at(.tag(IndexSearch.tag(number, of: image)))

@@ -69,7 +69,7 @@ package final class MirrorEndpoint: Sendable {
         service = MirrorService(
             MirrorService.Dependencies(
                 registries: Set(settings.registries), accesses: accesses, cache: cache,
-                records: try ImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
+                records: try SharedImageRecords(directory: directory + "/images"), disk: disk, cluster: cluster,
                 sharing: sharing, engine: engine, spools: spools, meter: meter, metrics: metrics,
                 mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))

@@ -14,13 +14,13 @@ import Telemetry
 extension MirrorService {
     /// Takes in the images of an earlier process that are still to be shared and that have blobs here.
     func restore() async {
-        let found: [ImageRecords.Record]
+        let found: [SharedImageRecords.Record]
         do {
             found = try await dependencies.disk.run { [records = dependencies.records] in
                 try records.load(limit: MirrorImageTable.maxImages)
             }
         } catch { return note(recordError: error, "read") }
-        var unconfirmed: [(record: ImageRecords.Record, image: Reference, client: RegistryClient)] = []
+        var unconfirmed: [(record: SharedImageRecords.Record, image: Reference, client: RegistryClient)] = []
         for record in found {
             // Releases up to 0.3.0 took another mirror's answer for the registry's.
             if record.isPublic, let image = try? Reference(record.name).byDigest(SHA256.hash(record.manifest)),
@@ -42,7 +42,7 @@ extension MirrorService {
     }
 
     /// Restores one image. Returns its manifest's digest if the image is not to be shared any more.
-    private func restore(_ record: ImageRecords.Record, isPublic: @Sendable () async -> Bool) async -> Digest? {
+    private func restore(_ record: SharedImageRecords.Record, isPublic: @Sendable () async -> Bool) async -> Digest? {
         let digest = SHA256.hash(record.manifest)
         guard let reference = try? Reference(record.name),
             MirrorRequest.isAllowed(reference.registry, by: dependencies.registries),
@@ -79,7 +79,7 @@ extension MirrorService {
         // An image that is public only by the settings is not recorded as public, since the settings may be others at
         // the next start.
         let isPublic = image.sharing?.isPublic != false && dependencies.sharing.policy(of: name) == .byCredentials
-        let record = ImageRecords.Record(name: name, isPublic: isPublic, manifest: manifest)
+        let record = SharedImageRecords.Record(name: name, isPublic: isPublic, manifest: manifest)
         await write { [records = dependencies.records] in try records.write(record) }
     }
 

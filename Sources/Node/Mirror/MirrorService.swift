@@ -21,7 +21,7 @@ final class MirrorService: HTTPResponder {
         let registries: Set<String>
         let accesses: MirrorAccesses
         let cache: BlobCache
-        let records: ImageRecords
+        let records: SharedImageRecords
         /// For reading, writing and hashing blobs.
         let disk: WorkQueue
         let cluster: ClusterNode?

@@ -4,7 +4,7 @@ import LinuxSystem
 import OCISpec
 
 /// Client of the OCI distribution protocol over libcurl: manifests and blobs in Manifests.swift and BlobReads.swift,
-/// pushing in Pushes.swift. Other kinds of `Origin` are presented as registries too.
+/// pushing in Pushes.swift. Other kinds of `OriginService` are presented as registries too.
 ///
 /// Safe from any thread. Copies share all state. It keeps, in memory only: the authentication scheme of each endpoint and its tokens, the
 /// redirects of blobs, and the health of each host. All answers of a registry are limited and checked: manifests and
@@ -44,7 +44,7 @@ package struct RegistryClient: Sendable {
     let history: Monitor<CredentialHistory> = Monitor(CredentialHistory())
     let hub: HubState = HubState()
     /// Nil outside the agent.
-    let buckets: Monitor<(any Origin)?> = Monitor(nil)
+    let buckets: Monitor<(any OriginService)?> = Monitor(nil)
     let started = ContinuousClock.now
     /// Nil if it acts for the node.
     private(set) var requester: Requester?

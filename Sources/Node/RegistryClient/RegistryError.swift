@@ -50,7 +50,7 @@ package struct RegistryError: Error, Sendable, CustomStringConvertible {
     package var retryAfter: Duration?
     /// What the operator should do, if that follows from the configuration rather than from `code`.
     package var remedy: String?
-    /// What the `Origin` that made the error knows about it.
+    /// What the `OriginService` that made the error knows about it.
     package var cause: (any Error)?
 
     package init(_ code: Code, _ message: String, status: Int? = nil, transfer: TransferError.Code? = nil) {

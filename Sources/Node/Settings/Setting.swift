@@ -155,9 +155,12 @@ extension Setting {
         _ key: String, _ field: any Field<UInt64>, _ fallback: String, _ range: ClosedRange<UInt64>, _ doc: String
     ) -> Setting {
         Setting(key: key, form: "size", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = Units.size(text) else { return Units.sizeForm + Units.advice(forSize: text) }
+            guard let value = SettingUnits.size(text) else {
+                return SettingUnits.sizeForm + SettingUnits.advice(forSize: text)
+            }
             guard range.contains(value) else {
-                return "a size from \(Units.text(size: range.lowerBound)) to \(Units.text(size: range.upperBound))"
+                return
+                    "a size from \(SettingUnits.text(size: range.lowerBound)) to \(SettingUnits.text(size: range.upperBound))"
             }
             settings[keyPath: field] = value
             return nil
@@ -168,8 +171,10 @@ extension Setting {
         _ key: String, _ field: any Field<UInt64?>, _ fallback: String, _ doc: String, atLeast least: UInt64 = 1
     ) -> Setting {
         Setting(key: key, form: "rate", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = Units.rate(text) else { return Units.rateForm + Units.advice(forRate: text) }
-            guard value ?? least >= least else { return "at least \(Units.text(size: least))/s, or unlimited" }
+            guard let value = SettingUnits.rate(text) else {
+                return SettingUnits.rateForm + SettingUnits.advice(forRate: text)
+            }
+            guard value ?? least >= least else { return "at least \(SettingUnits.text(size: least))/s, or unlimited" }
             settings[keyPath: field] = value
             return nil
         }
@@ -179,7 +184,7 @@ extension Setting {
         _ key: String, _ field: any Field<Duration>, _ fallback: String, _ range: ClosedRange<Duration>, _ doc: String
     ) -> Setting {
         Setting(key: key, form: "duration", defaultText: fallback, doc: doc, isSame: same(field)) { text, settings in
-            guard let value = Units.duration(text) else { return Units.durationForm }
+            guard let value = SettingUnits.duration(text) else { return SettingUnits.durationForm }
             guard range.contains(value) else { return "a duration from \(range.lowerBound) to \(range.upperBound)" }
             settings[keyPath: field] = value
             return nil
@@ -212,7 +217,7 @@ extension Setting {
     static func bool(_ key: String, _ field: any Field<Bool>, _ fallback: Bool, _ doc: String) -> Setting {
         Setting(key: key, form: "true, false", defaultText: String(fallback), doc: doc, isSame: same(field)) {
             text, settings in
-            guard let value = Units.bool(text) else { return "true or false" }
+            guard let value = SettingUnits.bool(text) else { return "true or false" }
             settings[keyPath: field] = value
             return nil
         }

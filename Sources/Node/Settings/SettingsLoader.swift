@@ -68,8 +68,8 @@ package struct SettingsLoader: Sendable {
         if settings.quota.lowWaterBytes > settings.quota.highWaterBytes {
             throw SettingsError(
                 .contradiction, key: "quota.lowWater", origin: origin,
-                "expected at most quota.highWater (\(Units.text(size: settings.quota.highWaterBytes))), "
-                    + "found \(Units.text(size: settings.quota.lowWaterBytes))")
+                "expected at most quota.highWater (\(SettingUnits.text(size: settings.quota.highWaterBytes))), "
+                    + "found \(SettingUnits.text(size: settings.quota.lowWaterBytes))")
         }
         if settings.fetch.deadline >= settings.gate.deadline {
             throw SettingsError(

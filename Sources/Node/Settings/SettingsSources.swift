@@ -105,7 +105,7 @@ struct Sources {
 
     private func bool(_ host: String, _ name: String) throws(SettingsError) -> Bool {
         guard let text = field(host, name) else { return false }
-        guard let value = Units.bool(text) else {
+        guard let value = SettingUnits.bool(text) else {
             throw wrong(host, name, "expected true or false, found \"\(text.prefix(80))\"")
         }
         return value

@@ -43,7 +43,7 @@ extension YAMLDocument {
         if let field = fields["zones"] { entry.zones = try zones(field.value, field.line) }
         if let field = fields["retain"] {
             let given: String = try text(of: field.value, Self.preheatKey + ".retain", line: field.line)
-            guard let isRetained = Units.bool(given) else {
+            guard let isRetained = SettingUnits.bool(given) else {
                 throw wrong(field.line, "retain: expected true or false, found " + OCISpecError.quote(given))
             }
             entry.isRetained = isRetained

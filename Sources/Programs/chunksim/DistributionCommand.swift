@@ -10,7 +10,7 @@ struct DistributionCommand: ParsableCommand {
         commandName: "distribution",
         abstract: "Many nodes mount one image at once: registry copies, time, lying nodes.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Part of the nodes that lie, 0...0.9.")
     var liars = 0.0

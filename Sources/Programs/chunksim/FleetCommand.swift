@@ -7,7 +7,7 @@ struct FleetCommand: ParsableCommand {
         commandName: "fleet",
         abstract: "Builds that share layers are rolled out while nodes are replaced: registry copies.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Builds, one every two minutes.")
     var builds: Int = 100

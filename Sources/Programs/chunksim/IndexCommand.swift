@@ -9,7 +9,7 @@ struct IndexCommand: ParsableCommand {
         commandName: "index",
         abstract: "Size of a node's index of all images, and the cost of announcing its own.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Images each node has.")
     var images = 250

@@ -8,7 +8,7 @@ struct MembershipCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "membership", abstract: "Membership: failure detection, gossip, anti-entropy, joining.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Which experiment; may be given several times. Default: all but false-dead.")
     var scenario: [MembershipScenario] = []

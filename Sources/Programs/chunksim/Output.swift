@@ -4,13 +4,13 @@ import FoundationEssentials
 import LinuxSystem
 
 /// The format of the results.
-enum OutputFormat: String, ExpressibleByArgument, CaseIterable {
+enum ResultFormat: String, ExpressibleByArgument, CaseIterable {
     case text
     case json
 }
 
 /// The options that all simulations have.
-struct CommonOptions: ParsableArguments {
+struct SimulationOptions: ParsableArguments {
     @Option(help: "Nodes in the cluster.")
     var nodes = 1_000
 
@@ -18,7 +18,7 @@ struct CommonOptions: ParsableArguments {
     var seed: UInt64?
 
     @Option(name: [.customShort("o"), .long], help: "text or json.")
-    var output = OutputFormat.text
+    var output = ResultFormat.text
 
     func validate() throws {
         guard (1...16_000).contains(nodes) else { throw ValidationError("--nodes: 1...16000, not \(nodes)") }

@@ -6,7 +6,7 @@ struct RetentionCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "retention", abstract: "Data lost and moved when all workers leave and every holder is replaced.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Holders, in addition to the workers of --nodes.")
     var holders: Int = 30

@@ -6,7 +6,7 @@ struct SurveyCommand: ParsableCommand {
     static let configuration: CommandConfiguration = CommandConfiguration(
         commandName: "survey", abstract: "Time, traffic and connections of one chunkctl stat --cluster.")
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Images on each node.")
     var images: Int = 50

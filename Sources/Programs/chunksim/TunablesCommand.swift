@@ -11,7 +11,7 @@ struct TunablesCommand: ParsableCommand {
             nodes, with 20 % lying nodes, and with 10 % of the nodes killed.
             """)
 
-    @OptionGroup var common: CommonOptions
+    @OptionGroup var common: SimulationOptions
 
     @Option(help: "Size of the image in MiB.")
     var image = 48

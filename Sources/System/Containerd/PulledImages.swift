@@ -64,7 +64,7 @@ package actor PulledImages {
 
     /// Nil unless the image is on chunkd's snapshots, and came from the repository in its name. A local name must not be
     /// looked up at Docker Hub.
-    package static func source(of image: StoredImage) -> String? {
+    package static func source(of image: ContainerdImage) -> String? {
         let name: Substring = image.name.prefix { $0 != "@" }
         guard image.snapshots["chunkd"] != nil, let slash = name.firstIndex(of: "/") else { return nil }
         let (registry, path) = (name[..<slash], name[slash...].dropFirst().prefix { $0 != ":" })
@@ -73,7 +73,7 @@ package actor PulledImages {
         return image.sources.contains("\(host)/\(path)") ? "\(registry)/\(path)@\(image.manifest)" : nil
     }
 
-    private func layers(of image: StoredImage) async throws -> [String] {
+    private func layers(of image: ContainerdImage) async throws -> [String] {
         let config: [UInt8]
         do {
             config = try await client.read(image.config, limit: ImageLinks.maxBytes)

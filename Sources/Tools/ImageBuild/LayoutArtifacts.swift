@@ -22,7 +22,7 @@ package struct LayoutArtifacts: Sendable {
         _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to subject: Descriptor,
         owner: String? = nil
     ) async throws -> Descriptor {
-        let artifact = try ArtifactManifest(
+        let artifact = try ReferrerManifest(
             of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
         let tag = RegistryClient.referrersTag(of: subject.digest)
         var known: [UInt8]?
@@ -30,7 +30,7 @@ package struct LayoutArtifacts: Sendable {
         let list = try ReferrersList(known).adding(artifact.descriptor, owner: owner).bytes
         try await onThread("layout-write", Cancellation()) {
             let writer = try LayoutWriter(path: path)
-            for bytes in [ArtifactManifest.configBytes, artifact.bytes] { _ = try writer.put(bytes) }
+            for bytes in [ReferrerManifest.configBytes, artifact.bytes] { _ = try writer.put(bytes) }
             let digest = try writer.put(list)
             try writer.commit(
                 Descriptor(mediaType: MediaTypes.ociIndex, digest: digest, size: UInt64(list.count)), tag: tag)

@@ -25,7 +25,7 @@ import Testing
         let agent = try await TelemetryServer.start(
             host: "127.0.0.1", port: 0, group: MultiThreadedEventLoopGroup.singleton, registry: MetricsRegistry(),
             pages: ["/startupz": startup], readiness: { .ready })
-        for name in ["a", "b", "c"] { cluster.set("\(Node.path)/\(name)", Fixture.node(name, taints: [])) }
+        for name in ["a", "b", "c"] { cluster.set("\(KubernetesNode.path)/\(name)", Fixture.node(name, taints: [])) }
         let variables = [
             "NAMESPACE": "chunkd", "AGENT_SELECTOR": "a=b", "AGENT_PORT": "\(agent.port)",
             "STARTUP_TAINTS": Fixture.taint, "TIMEOUT_SECONDS": "600",
@@ -45,7 +45,7 @@ import Testing
         try #require(await eventually { await absent() == "new\n" })
 
         cluster.set("\(FakeCluster.pods)/agent-new", Fixture.pod(on: "new"))
-        cluster.set("\(Node.path)/new", Fixture.node("new", taints: ["gpu", Fixture.taint]))
+        cluster.set("\(KubernetesNode.path)/new", Fixture.node("new", taints: ["gpu", Fixture.taint]))
         try #require(await eventually { asked.isSet.withLock { $0 } })
         #expect(cluster.writes.isEmpty)
         started.isSet.withLock { $0 = true }
@@ -54,9 +54,9 @@ import Testing
         #expect(cluster.writes[1].hasPrefix("POST /api/v1/namespaces/default/events "))
         #expect(cluster.writes[1].contains("ChunkdReady"))
 
-        cluster.set("\(Node.path)/a", nil)
+        cluster.set("\(KubernetesNode.path)/a", nil)
         #expect(await eventually { await absent() == "a\n" })
-        cluster.set("\(Node.path)/b", nil, expiring: true)
+        cluster.set("\(KubernetesNode.path)/b", nil, expiring: true)
         #expect(await eventually { await absent() == "a,b\n" }, "an expired watch leads to a new list")
         cluster.state.withLock { $0.isDown = true }
         #expect(await eventually { await absent() == "not ready\n" })
@@ -79,7 +79,7 @@ import Testing
 
             """
         let bytes = Array(text.utf8)
-        var decoder = WatchDecoder<Node>(version: "1")
+        var decoder = WatchDecoder<KubernetesNode>(version: "1")
         let events = stride(from: 0, to: bytes.count, by: size).flatMap {
             decoder.decode(Array(bytes[$0...].prefix(size)))
         }
@@ -87,8 +87,8 @@ import Testing
     }
 
     @Test func anEndlessWatchEventIsRefused() {
-        var decoder = WatchDecoder<Node>(version: "1")
-        _ = decoder.decode(Array(repeating: 32, count: WatchDecoder<Node>.maxLineBytes + 1))
+        var decoder = WatchDecoder<KubernetesNode>(version: "1")
+        _ = decoder.decode(Array(repeating: 32, count: WatchDecoder<KubernetesNode>.maxLineBytes + 1))
         #expect(decoder.failure?.message.contains("more than") == true)
     }
 
@@ -96,7 +96,7 @@ import Testing
         #expect(ControllerProtocol.answer(status: 200, body: Array("ok\n".utf8)) == .started)
         #expect(ControllerProtocol.answer(status: 200, body: Array("<html>".utf8)) == .unavailable("status 200"))
         #expect(ControllerProtocol.answer(status: 404, body: []) == .unavailable("status 404"))
-        let node: Node = try Fixture.decode(
+        let node: KubernetesNode = try Fixture.decode(
             Fixture.node("a", metadata: #""creationTimestamp":"2026-03-01T12:00:05Z","#))
         #expect(node.metadata.created == 1_772_366_405)
     }

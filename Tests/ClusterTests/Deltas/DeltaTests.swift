@@ -18,7 +18,7 @@ import Zstandard
     private let id: WireID
     private let swarm: Swarm
     private let file: File
-    private var table: BlobTable
+    private var table: SharedBlobTable
     private let asker: NodeName
 
     init() throws {
@@ -27,7 +27,7 @@ import Zstandard
         let index = try ChunkIndex(chunks: chunks.enumerated().map { (UInt64($0 + 1) * 8192, SHA256.hash($1)) })
         let (blob, key) = (BlobKey(blob: index[0].digest, index: index[1].digest), ManifestKey(manifest: [1]))
         id = WireID.blob(blob.blob, index: blob.index, key: key)
-        (asker, table) = (try #require(NodeName("asker")), BlobTable(own: try #require(NodeName("supplier"))))
+        (asker, table) = (try #require(NodeName("asker")), SharedBlobTable(own: try #require(NodeName("supplier"))))
         file = try File.memory(name: "blob")
         try file.writeAll(Array(chunks.joined()), at: 0)
         table.share(blob, as: id, key: key, layout: BlobLayout(raw: index))

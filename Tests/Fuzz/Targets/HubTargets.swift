@@ -37,7 +37,7 @@ import OCISpec
 /// The Hub's headers, a client's request, an endpoint, and a pattern with a path on the next line.
 @Sendable func fuzzHubText(_ bytes: [UInt8]) {
     let text: String = String(decoding: bytes.prefix(4096), as: UTF8.self)
-    if let delay = RateLimit.delay(text, limit: .seconds(300)) {
+    if let delay = RateLimitHeader.delay(text, limit: .seconds(300)) {
         require(delay >= .zero && delay <= .seconds(300), "a delay of \(delay)")
     }
     if let endpoint = HubEndpoint(text) { require(HubEndpoint("\(endpoint)") == endpoint, "an endpoint changes") }

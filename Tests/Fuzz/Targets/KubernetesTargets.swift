@@ -10,8 +10,8 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
 /// The same events serve as those of nodes and of pods. Whatever they say, only startup taints are removed.
 @Sendable private func fuzzWatch(_ bytes: [UInt8]) {
     var cluster = ClusterNodes(StartupTaints(keys: ["startup"], limit: .seconds(180)))
-    var (nodes, pods) = (WatchDecoder<Node>(version: ""), WatchDecoder<Pod>(version: ""))
-    var latest: [String: Node] = [:]
+    var (nodes, pods) = (WatchDecoder<KubernetesNode>(version: ""), WatchDecoder<Pod>(version: ""))
+    var latest: [String: KubernetesNode] = [:]
     for case .changed(let node) in nodes.decode(bytes) {
         cluster.note(node, age: .seconds(node.metadata.created ?? 0), now: .zero)
         latest[node.metadata.name] = node

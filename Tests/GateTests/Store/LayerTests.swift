@@ -27,7 +27,7 @@ import Testing
 
     private func open() throws -> Store { try Store(root: scratch.appending("gate"), kept: [:]) { _, _ in } }
 
-    private func add(_ draft: any Draft, _ index: ChunkIndex, to store: Store) throws -> Blob? {
+    private func add(_ draft: any StagedDraft, _ index: ChunkIndex, to store: Store) throws -> Blob? {
         try store.layers.add(draft, index, as: try store.layers.stage(draft, index))
     }
 

@@ -6,8 +6,8 @@ import Testing
 
 /// The value under test behind a reference, so that expectations can call what changes it.
 private final class Door {
-    private var admission: Admission
-    init(_ limits: PeerServerLimits = PeerServerLimits()) { admission = Admission(limits) }
+    private var admission: ConnectionAdmission
+    init(_ limits: PeerServerLimits = PeerServerLimits()) { admission = ConnectionAdmission(limits) }
     func begin(_ address: String, isMember: Bool = false, at seconds: Double) -> PeerRefusalReason? {
         admission.beginHandshake(address, isMember: isMember, now: .seconds(seconds))
     }

@@ -87,7 +87,7 @@ final class FakeCluster: Sendable {
             }
             if isWatch { return .init(status: .ok, text: Self.events(at: path, after: version, state)) }
             if let object = state.objects[path] { return .init(status: .ok, text: object) }
-            guard [Node.path, Self.pods, KubeletEvent.path].contains(path) else {
+            guard [KubernetesNode.path, Self.pods, KubeletEvent.path].contains(path) else {
                 return .init(status: .notFound, text: "{}")
             }
             let all = state.objects.filter { $0.key.hasPrefix(path) }.sorted { $0.key < $1.key }.map(\.value)

@@ -3,7 +3,7 @@ import LinuxSystem
 
 /// The request that an answer belongs to, by its number and its connection. Each chunkd counts from the start, so an
 /// answer must not reach another connection.
-struct Caller: Sendable {
+struct ReplyAddress: Sendable {
     let connection: UInt64
     /// The client's number; 0 for a request that wants no answer.
     let number: UInt32
@@ -98,17 +98,17 @@ final class Outbox: Sendable {
     }
 
     /// Whether another chunkd has connected since a request came.
-    func hasSuccessor(_ caller: Caller) -> Bool { state.withLock { $0.connection != caller.connection } }
+    func hasSuccessor(_ caller: ReplyAddress) -> Bool { state.withLock { $0.connection != caller.connection } }
 
     /// Queues an event that no request asked for.
     func send(_ event: GateProtocol.Event) { push(event, nil, nil) }
 
     /// Queues an answer, with a descriptor if there is one. It is dropped when the caller's connection has ended.
-    func send(_ event: GateProtocol.Event, number caller: Caller, file: File? = nil) { push(event, caller, file) }
+    func send(_ event: GateProtocol.Event, number caller: ReplyAddress, file: File? = nil) { push(event, caller, file) }
 
     /// Like `send`, but on the calling thread if no frame is ahead and the socket takes it at once. That saves a
     /// wake-up of the sending thread per chunk.
-    func sendDirectly(_ event: GateProtocol.Event, to caller: Caller) {
+    func sendDirectly(_ event: GateProtocol.Event, to caller: ReplyAddress) {
         let socket: PacketSocket? = state.withLock { state in
             guard state.connection == caller.connection, state.items.isEmpty, !state.isSending else { return nil }
             state.isSending = state.socket != nil
@@ -131,12 +131,12 @@ final class Outbox: Sendable {
     }
 
     /// Tells chunkd which chunks of a blob are resident, since it takes all chunks that it brought for resident.
-    func sendResidency(of open: OpenBlob, to caller: Caller? = nil) {
+    func sendResidency(of open: OpenBlob, to caller: ReplyAddress? = nil) {
         let count: UInt32 = UInt32(open.blob.boundaries.count)
         push(.residencyBits(blob: open.handle, chunkCount: count, bits: open.blob.resident.bits()), caller, nil)
     }
 
-    private func push(_ event: GateProtocol.Event, _ caller: Caller?, _ file: File?) {
+    private func push(_ event: GateProtocol.Event, _ caller: ReplyAddress?, _ file: File?) {
         let frame = Frame(bytes: GateProtocol.encode(event, number: caller?.number ?? 0), file: file)
         state.update { state in
             guard let socket = state.socket, (caller?.connection ?? state.connection) == state.connection else {

@@ -46,7 +46,7 @@ final class Session: Sendable {
     /// Sends through the outbox unless another session has taken over.
     func reply(_ event: GateProtocol.Event) { outbox.sendDirectly(event, to: caller(0)) }
 
-    func caller(_ number: UInt32) -> Caller { Caller(connection: connection, number: number) }
+    func caller(_ number: UInt32) -> ReplyAddress { ReplyAddress(connection: connection, number: number) }
 }
 
 /// The seals that a shared memory file must have.
@@ -132,7 +132,7 @@ struct AgentServer: Sendable {
 
     /// Refuses a request that this gate does not know. A newer chunkd may send one, and must not lose its connection
     /// for that.
-    private func refuseUnknown(_ kind: UInt16, _ caller: Caller) {
+    private func refuseUnknown(_ kind: UInt16, _ caller: ReplyAddress) {
         gate.log.log(.warning, "chunkd sent an unknown request: upgrade chunkgate", ["kind": "\(kind)"])
         // A request with number 0 wants no answer.
         guard caller.number != 0 else { return }
@@ -158,7 +158,7 @@ struct AgentServer: Sendable {
     /// Carries out a request or queues it. Returns false for a request that no correct chunkd sends: the connection
     /// ends.
     private func handle(
-        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ session: Session
+        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], _ session: Session
     ) -> Bool {
         let outbox = gate.outbox
         switch request {
@@ -210,13 +210,13 @@ struct AgentServer: Sendable {
     }
 
     /// The blob with a handle. The request is refused if there is none.
-    private func blob(_ handle: UInt32, for caller: Caller) -> OpenBlob? {
+    private func blob(_ handle: UInt32, for caller: ReplyAddress) -> OpenBlob? {
         let open: OpenBlob? = gate.blobs[handle]
         if open == nil { gate.outbox.send(.refused(ENOENT, "no blob \(handle)"), number: caller) }
         return open
     }
 
-    private func refuseForNow(_ caller: Caller) {
+    private func refuseForNow(_ caller: ReplyAddress) {
         gate.outbox.send(.refused(EAGAIN, "too many pending requests; try again later"), number: caller)
     }
 }

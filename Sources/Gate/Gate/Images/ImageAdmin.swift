@@ -10,7 +10,7 @@ final class ImageAdmin: Sendable {
     let mounts: ImageMounts
     let remover: ImageRemover
     let verification: Verification
-    let opener: ImageOpener
+    let opener: StoredImageOpener
     let reports: ImageReports
     let pulls: Pulls
     let builds: BootstrapBuilds
@@ -35,7 +35,7 @@ final class ImageAdmin: Sendable {
             store: store, blobs: blobs, mounts: mounts, engine: engine, supervisor: context.supervisor, syncer: syncer,
             cleanups: cleanups, log: log
         )
-        opener = ImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, turn: turn, log: log)
+        opener = StoredImageOpener(store: store, blobs: blobs, mounts: mounts, remover: remover, turn: turn, log: log)
         reports = ImageReports(store: store, blobs: blobs, mounts: mounts, taints: taints, log: log)
         pulls = Pulls(opener: opener, reports: reports, counters: context.counters, outbox: outbox)
         builds = BootstrapBuilds(store: store, turn: turn)
@@ -87,7 +87,7 @@ final class ImageAdmin: Sendable {
     /// Carries out one request and replies. `list` omits images with more than `maxBlobs`.
     /// - Parameter refusal: called with the turn, before the request is carried out.
     func carryOut(
-        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], maxBlobs: Int,
+        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], maxBlobs: Int,
         refusal: @escaping @Sendable () -> GateProtocol.Event?
     ) {
         run { [self] results throws(StoreError) in
@@ -113,9 +113,10 @@ final class ImageAdmin: Sendable {
     }
 
     private func perform(
-        _ request: GateProtocol.Request, _ number: Caller, _ files: [File], _ maxBlobs: Int, _ results: StepResults
+        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], _ maxBlobs: Int,
+        _ results: StepResults
     ) throws(StoreError) {
-        var opener: ImageOpener = self.opener
+        var opener: StoredImageOpener = self.opener
         opener.results = results
         func reply(afterRemoving remove: () throws(StoreError) -> UInt64) throws(StoreError) {
             try cleanups.reply(

@@ -20,7 +20,7 @@ struct ImageRemover {
 
     func remove(_ digest: Digest) throws(StoreError) -> UInt64 {
         try mounts.requireUnused(digest)
-        let parts: ImageIndex.Parts? = try store.index.read { $0.parts[digest] }
+        let parts: ImageReferences.Parts? = try store.index.read { $0.parts[digest] }
         let name: Digest = store.name(of: digest)
         let bytes = try store.images.remove(digest) + (parts.map(removeUnneeded) ?? removeUnneeded())
         log.log(.info, parts?.chain == nil ? "removed" : "layer removed", ["image": "\(name)", "bytes": "\(bytes)"])
@@ -60,7 +60,7 @@ struct ImageRemover {
     }
 
     /// Removes those of these blobs and layers that no image names. Returns the bytes freed.
-    func removeUnneeded(among parts: ImageIndex.Parts) -> UInt64 {
+    func removeUnneeded(among parts: ImageReferences.Parts) -> UInt64 {
         newLayers.release(parts.layers)
         defer { newLayers.noteRemoved(parts.layers.filter { !Directory.exists(store.directory.layer($0).path) }) }
         // A torn image would keep all blobs. The full search also reports an index that cannot be read.

@@ -7,7 +7,7 @@ import Synchronization
 /// Begins and ends the pulls of OCI images for containers, frees what they leave, and tells chunkd when the layers of
 /// an image change. The caller holds `ImageAdmin.turn`.
 struct Pulls {
-    let opener: ImageOpener
+    let opener: StoredImageOpener
     let reports: ImageReports
     let counters: GateCounters
     let outbox: Outbox
@@ -25,7 +25,7 @@ struct Pulls {
     }
 
     /// Begins a pull for chunkd, which has checked that the image may use the layers in the last file.
-    func open(_ manifest: Digest, _ files: [File], with opener: ImageOpener) throws(StoreError) {
+    func open(_ manifest: Digest, _ files: [File], with opener: StoredImageOpener) throws(StoreError) {
         guard files.count == 3 else { throw StoreError(.manifestMismatch, "files are missing", errno: EINVAL) }
         let wanted: Set<Digest> = try StoreFiles.digests(in: files[2])
         let earlier: [PullTable.Layer] = table { $0.layersInUse(of: manifest) } ?? []

@@ -32,7 +32,7 @@ final class LayerAdmin: Sendable {
         "layers", threads: maxThreads, capacity: 256, bufferSize: stepSize)
     private let proofs: LayerProofs
     /// Layers that are being written. Only the jobs of its layer use a draft.
-    private let drafts: Mutex<[Digest: any Draft]> = Mutex([:])
+    private let drafts: Mutex<[Digest: any StagedDraft]> = Mutex([:])
     private let authoritiesFound = Atomic(0)
     private let areAuthoritiesUnusable = Atomic(false)
 
@@ -60,7 +60,7 @@ final class LayerAdmin: Sendable {
     }
 
     /// Queues a request about layers; false when too many wait.
-    func take(_ request: GateProtocol.Request, _ caller: Caller, _ files: [File]) -> Bool {
+    func take(_ request: GateProtocol.Request, _ caller: ReplyAddress, _ files: [File]) -> Bool {
         lanes.add(Self.layer(of: request)) { [self] buffer in
             do throws(StoreError) {
                 if case .resumeFile(let layer, let right) = request {
@@ -108,7 +108,9 @@ final class LayerAdmin: Sendable {
         _ = drafts.withLock { $0.removeValue(forKey: layer) }
     }
 
-    private func begin<New: Draft>(_ layer: Digest, _ make: () throws(StoreError) -> New) throws(StoreError) -> New {
+    private func begin<New: StagedDraft>(_ layer: Digest, _ make: () throws(StoreError) -> New) throws(StoreError)
+        -> New
+    {
         removeDraft(layer)
         let draft: New
         do throws(StoreError) { draft = try make() } catch {
@@ -151,7 +153,7 @@ final class LayerAdmin: Sendable {
     }
 
     private func end(_ layer: Digest) throws(StoreError) {
-        let draft: any Draft = try self.draft(layer)
+        let draft: any StagedDraft = try self.draft(layer)
         drafts.withLock { $0[layer] = nil }
         let index: ChunkIndex = try draft.finish()
         if index.file != nil, images.store.layers.isUsable(layer), let stored = try images.store.layers.blob(of: layer)
@@ -300,7 +302,7 @@ final class LayerAdmin: Sendable {
         if open.blob.isComplete { proofs.add(open) }
     }
 
-    private func draft(_ layer: Digest) throws(StoreError) -> any Draft {
+    private func draft(_ layer: Digest) throws(StoreError) -> any StagedDraft {
         guard let draft = drafts.withLock({ $0[layer] }) else {
             throw StoreError(.notFound, "layer \(layer) is not being written", errno: ENOENT)
         }
@@ -308,7 +310,7 @@ final class LayerAdmin: Sendable {
     }
 
     /// Copies the bytes out of chunkd's file first, which it could change.
-    private func append(_ draft: any Draft, _ file: File?, _ count: Int, _ buffer: UnsafeMutableRawBufferPointer)
+    private func append(_ draft: any StagedDraft, _ file: File?, _ count: Int, _ buffer: UnsafeMutableRawBufferPointer)
         throws(StoreError)
     {
         guard let file, count <= Self.maxPiece else {

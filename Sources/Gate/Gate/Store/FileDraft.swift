@@ -6,7 +6,7 @@ import LinuxSystem
 
 /// A model's file that is being written. One pass verifies it and yields its chained index. No mount reads it before
 /// `finish`.
-final class FileDraft: Draft, @unchecked Sendable {
+final class FileDraft: StagedDraft, @unchecked Sendable {
     // @unchecked: it has one user at a time.
 
     /// Writeback starts after this many bytes, so that little is left to sync at the end.

@@ -5,7 +5,7 @@ import LinuxSystem
 /// Loads, adds and removes images.
 struct ImageStore {
     let records: ImageRecords
-    let index: ImageIndex
+    let index: ImageReferences
     let blobs: BlobStore
     let withheld: WithheldImages
 

@@ -12,7 +12,7 @@ import Zstandard
 /// before `finish`. One user at a time.
 ///
 /// The caller's thread splits the archive, while other threads hash it, and hash and write its chunks.
-final class LayerDraft: Draft, @unchecked Sendable {
+final class LayerDraft: StagedDraft, @unchecked Sendable {
     // @unchecked: it has one user at a time.
 
     /// The job that hashes holds this and not the draft, whose files must go as soon as its user releases it.

@@ -50,7 +50,7 @@ struct LayerStore {
 
     /// Completes a finished draft's blob, if another image has brought it. That may copy gigabytes, so only opening the
     /// blob takes the turn.
-    func completeBlob(from draft: any Draft, _ index: ChunkIndex, turn: ImageTurn) {
+    func completeBlob(from draft: any StagedDraft, _ index: ChunkIndex, turn: ImageTurn) {
         let key = ResidencyMap.Key(blob: draft.layer, index: SHA256.hash(Self.indexFile(index)))
         guard Directory.exists(directory.blob(key)) else { return }
         // `add` tries again, and handles the error.
@@ -59,7 +59,7 @@ struct LayerStore {
     }
 
     /// Writes the rest of a finished draft's files, which hashes its headers. Returns the key of its blob, if it has data.
-    func stage(_ draft: any Draft, _ index: ChunkIndex) throws(StoreError) -> ResidencyMap.Key? {
+    func stage(_ draft: any StagedDraft, _ index: ChunkIndex) throws(StoreError) -> ResidencyMap.Key? {
         let staged: LayerFiles = directory.layer(draft.layer).staged
         let file: [UInt8] = Self.indexFile(index)
         let key: ResidencyMap.Key? = index.count > 0 ? .init(blob: draft.layer, index: SHA256.hash(file)) : nil
@@ -71,7 +71,7 @@ struct LayerStore {
     }
 
     /// Puts a staged draft in its place. Its blob, if it has data, is complete in memory, and not yet durable.
-    func add(_ draft: any Draft, _ index: ChunkIndex, as key: ResidencyMap.Key?) throws(StoreError) -> Blob? {
+    func add(_ draft: any StagedDraft, _ index: ChunkIndex, as key: ResidencyMap.Key?) throws(StoreError) -> Blob? {
         defer { withExtendedLifetime(draft) {} }
         let temporary: String = directory.layer(draft.layer).staged.path
         let blob: Blob? = try key.map { key throws(StoreError) in try blobs.addComplete(key, index, from: temporary) }

@@ -5,13 +5,13 @@ import LinuxSystem
 /// The images that the kernel has in memory.
 struct LiveImages {
     let records: ImageRecords
-    let index: ImageIndex
+    let index: ImageReferences
     let needsMarks: Bool
     /// Says whether this process serves an image in place of EROFS.
     let hasTree: @Sendable (Digest) -> Bool
 
     init(records: ImageRecords, needsMarks: Bool, hasTree: @escaping @Sendable (Digest) -> Bool) {
-        (self.records, index, self.needsMarks, self.hasTree) = (records, ImageIndex(records), needsMarks, hasTree)
+        (self.records, index, self.needsMarks, self.hasTree) = (records, ImageReferences(records), needsMarks, hasTree)
     }
 
     /// Whether the kernel has an image's file system: mounted anywhere, below an overlay, or held by an open file

@@ -7,7 +7,7 @@ import Synchronization
 struct Store {
     let directory: StoreDirectory
     let records: ImageRecords
-    let index: ImageIndex
+    let index: ImageReferences
     let live: LiveImages
     let trust: LayerTrust
     let blobs: BlobStore
@@ -76,7 +76,7 @@ struct Store {
 
     /// Like `removeUnnamedBlobs`, for only these blobs and layers, and the blobs of those layers.
     func removeUnnamed(
-        _ parts: ImageIndex.Parts, kept: Set<Digest>
+        _ parts: ImageReferences.Parts, kept: Set<Digest>
     ) throws(StoreError) -> (blobs: [RemovedBlob], bytes: UInt64) {
         if let (image, error) = try index.read({ $0.unreadable.first }) {
             throw StoreError(

@@ -20,7 +20,7 @@ final class GateCore: Sendable {
     let snapshots: SnapshotDirectories
     let snapshotLayers: SnapshotLayers
     let migration: MetacopyMigration
-    let containerImages: PullCoordinator
+    let containerImages: SnapshotRequestHandler
     let layers: LayerAdmin
     let ports: KeptPorts
     /// Opens, mounts, unmounts, verifies and removes images, for chunkd and for chunksnap.
@@ -78,7 +78,7 @@ final class GateCore: Sendable {
         snapshotLayers = SnapshotLayers(images: images, log: log)
         migration = MetacopyMigration(store.directory, log: log)
         oldSkeletons = OldSkeletons(store.directory, trash: snapshots.trash)
-        containerImages = PullCoordinator(
+        containerImages = SnapshotRequestHandler(
             images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
     }
 

@@ -16,7 +16,7 @@ struct ClusterNodes {
 
     var isCurrent: Bool { areNodesCurrent && arePodsCurrent }
 
-    mutating func note(_ node: Node, age: Duration, now: Duration) {
+    mutating func note(_ node: KubernetesNode, age: Duration, now: Duration) {
         taints.note(node, age: age, now: now)
         let member = IssuedNames.node(node.metadata.name).text
         // Cluster Autoscaler deletes the machine, and leaves its Node to the cloud's controller.

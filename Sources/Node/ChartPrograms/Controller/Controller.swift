@@ -113,7 +113,8 @@ package final class Controller: Sendable {
     // MARK: - Watching
 
     private func followNodes() async {
-        await follow(Node.self, at: Node.path, selector: "", name: { $0.metadata.name }) { [self] update in
+        await follow(KubernetesNode.self, at: KubernetesNode.path, selector: "", name: { $0.metadata.name }) {
+            [self] update in
             cluster.withLock { cluster in
                 switch update {
                 case .changed(let node):
@@ -224,7 +225,8 @@ package final class Controller: Sendable {
         do {
             try await api.send(
                 .init(
-                    .patch, "\(Node.path)/\(KubernetesClient.escaped(removal.node))", body: try removal.patch(),
+                    .patch, "\(KubernetesNode.path)/\(KubernetesClient.escaped(removal.node))",
+                    body: try removal.patch(),
                     contentType: "application/json-patch+json"))
         } catch {
             let failures = cluster.withLock { $0.taints.patched(removal, isRemoved: false, now: now) }

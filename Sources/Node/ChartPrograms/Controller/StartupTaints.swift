@@ -71,7 +71,7 @@ struct StartupTaints {
     // MARK: - Nodes
 
     /// `age` is the time since the Node was created. The limit runs from then, so a restart does not extend it.
-    mutating func note(_ node: Node, age: Duration, now: Duration) {
+    mutating func note(_ node: KubernetesNode, age: Duration, now: Duration) {
         let (name, uid, taints) = (node.metadata.name, node.metadata.uid ?? "", node.taintKeys)
         guard taints.contains(where: keys.contains) else {
             (entries[name], untainted[name]) = (nil, uid)

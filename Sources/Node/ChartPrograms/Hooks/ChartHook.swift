@@ -275,10 +275,12 @@ struct ChartHook: Sendable {
         }
     }
 
-    private func nodes(matching selector: String = "", where isWanted: (Node) -> Bool) async throws -> Set<String> {
+    private func nodes(matching selector: String = "", where isWanted: (KubernetesNode) -> Bool) async throws -> Set<
+        String
+    > {
         try await retrying {
             var found: Set<String> = []
-            try await client.list(Node.self, at: Node.path, selector: selector) {
+            try await client.list(KubernetesNode.self, at: KubernetesNode.path, selector: selector) {
                 if isWanted($0) { found.insert($0.metadata.name) }
             }
             return found

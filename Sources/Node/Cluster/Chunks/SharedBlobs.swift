@@ -3,15 +3,15 @@ import ChunkCore
 import Gossip
 import Synchronization
 
-/// Keeps the `BlobTable`, and passes its changes on to the content index and to waiting peers. Thread-safe.
+/// Keeps the `SharedBlobTable`, and passes its changes on to the content index and to waiting peers. Thread-safe.
 final class SharedBlobs: Sendable {
-    let table: Mutex<BlobTable>
+    let table: Mutex<SharedBlobTable>
     private let view: ClusterView
     private let waiting: WaitingRoom
 
     init(_ view: ClusterView, waiting: WaitingRoom) {
         (self.view, self.waiting) = (view, waiting)
-        table = Mutex(BlobTable(own: view.own))
+        table = Mutex(SharedBlobTable(own: view.own))
     }
 
     /// Declares interest in the blobs that are not shared yet.
@@ -75,7 +75,7 @@ final class SharedBlobs: Sendable {
     }
 
     /// Unless `isAll`, a record that has not changed enough is published only under the new ids.
-    private func publish(_ key: BlobKey, _ table: inout BlobTable, isAll: Bool = true) {
+    private func publish(_ key: BlobKey, _ table: inout SharedBlobTable, isAll: Bool = true) {
         guard let swarm = table.swarms[key] else { return }
         let isForAll: Bool = isAll || swarm.isNews
         if isForAll { table.swarms[key]?.announced = swarm.residentCount }

@@ -29,7 +29,7 @@ extension Swarm {
     }
 }
 
-extension BlobTable {
+extension SharedBlobTable {
     /// The bases of a request that are here. An unknown blob and a wrong proof look the same as missing chunks.
     func bases(of request: ChunkRequest, from peer: NodeName) -> [Int: DeltaBase] {
         guard let offer: DeltaOffer = request.deltas, let swarm: Swarm = byID[offer.blob].flatMap({ swarms[$0] }),

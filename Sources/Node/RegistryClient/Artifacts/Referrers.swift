@@ -228,8 +228,8 @@ extension RegistryClient {
         in reference: Reference, owner: String? = nil
     ) async throws(RegistryError) -> Attached {
         _ = try await push(
-            .bytes(ArtifactManifest.configBytes), digest: ArtifactManifest.config.digest, to: reference)
-        let artifact = try ArtifactManifest(
+            .bytes(ReferrerManifest.configBytes), digest: ReferrerManifest.config.digest, to: reference)
+        let artifact = try ReferrerManifest(
             of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
         let manifest = artifact.descriptor
         let target = reference.byDigest(manifest.digest)
@@ -278,7 +278,7 @@ extension RegistryError {
 }
 
 /// The manifest of an artifact whose subject is another manifest (image-spec, "Guidelines for Artifact Usage").
-package struct ArtifactManifest: Sendable {
+package struct ReferrerManifest: Sendable {
     /// The config that artifacts have. It is stored as a blob like any other.
     package static let configBytes = Array("{}".utf8)
     static let config = Descriptor(

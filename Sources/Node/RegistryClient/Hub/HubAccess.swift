@@ -91,7 +91,7 @@ struct HubAccess: Sendable {
 
     /// The time that a 429 asks to wait; nil if it does not say.
     static func delay(_ head: ResponseHead) -> Duration? {
-        RateLimit.delay(head.values("RateLimit").joined(separator: ","), limit: window)
+        RateLimitHeader.delay(head.values("RateLimit").joined(separator: ","), limit: window)
             ?? head.first("Retry-After").flatMap { RetryAfter.delay($0, now: Int64(WallClock.seconds), limit: window) }
     }
 

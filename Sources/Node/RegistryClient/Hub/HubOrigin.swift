@@ -2,7 +2,7 @@ import ChunkCore
 import OCISpec
 
 /// The Hugging Face Hub: docs/internals/formats/hub.md.
-struct HubOrigin: Origin {
+struct HubOrigin: OriginService {
     var rateLimitTime: Duration { HubAccess.timeout }
 
     func manifest(_ reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> FetchedManifest {

@@ -1,7 +1,7 @@
 import HTTPTransfer
 import OCISpec
 
-/// A request of an `Origin` in another module, which brings its own authentication and follows no redirect.
+/// A request of an `OriginService` in another module, which brings its own authentication and follows no redirect.
 ///
 /// It gets the client's proxies, TLS settings, retries, circuit breakers and metrics. Value type.
 package struct OriginCall: Sendable {

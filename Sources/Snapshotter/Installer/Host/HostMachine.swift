@@ -410,7 +410,7 @@ final class HostMachine: Machine {
 
     private func forget() async throws {
         try await client.replaceDefaultSnapshotter("chunkd", with: nil)
-        guard try await client.blobs().contains(where: { $0.labels[StoredImage.snapshotLabel + "chunkd"] != nil }),
+        guard try await client.blobs().contains(where: { $0.labels[ContainerdImage.snapshotLabel + "chunkd"] != nil }),
             try await !client.forget().isEmpty
         else { return }
         log.say("removed the records of images that overlayfs cannot unpack; running containers keep their files")

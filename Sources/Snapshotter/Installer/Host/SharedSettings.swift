@@ -38,7 +38,7 @@ struct SharedSettings {
     }
 
     /// Lets the agent serve peers the layers that containerd has kept of the images on overlayfs, and notice its pulls.
-    func shareContent(of images: [StoredImage]) throws {
+    func shareContent(of images: [ContainerdImage]) throws {
         for (name, directory) in [("blobs", "blobs/sha256"), ("ingest", "ingest")] {
             let link: String = "\(paths.shared)/\(name)"
             let target: String = "\(runtime.root)/io.containerd.content.v1.content/\(directory)"
@@ -50,7 +50,9 @@ struct SharedSettings {
                 try files.link(link, to: target)
             }
         }
-        let kept: [StoredImage] = images.filter { $0.snapshots["overlayfs"] != nil && !$0.name.hasPrefix("sha256:") }
+        let kept: [ContainerdImage] = images.filter {
+            $0.snapshots["overlayfs"] != nil && !$0.name.hasPrefix("sha256:")
+        }
         let lines = Set(kept.map { "\(ImageName.repository($0.name)) \($0.manifest)\n" })
         try share("images", lines.sorted().joined().utf8)
     }

@@ -68,7 +68,7 @@ struct Adoption: Sendable {
         var new: Set<String> = all.subtracting(known)
         known = all
         guard !new.isEmpty else { return [] }
-        let images: [StoredImage] = try await client.storedImages()
+        let images: [ContainerdImage] = try await client.storedImages()
         let adopted: [Chain] = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[to] })
         new.subtract(adopted.flatMap(\.layers))
         let ranks: [String: Int] = try await ranks(of: images, essential: essential)
@@ -89,7 +89,7 @@ struct Adoption: Sendable {
     }
 
     /// By config: 0 for essential images, 1 for those of existing containers, and 2 for the rest.
-    private func ranks(of images: [StoredImage], essential: Set<String>) async throws -> [String: Int] {
+    private func ranks(of images: [ContainerdImage], essential: Set<String>) async throws -> [String: Int] {
         let used = Set(try await client.containers().map(\.image))
         return images.reduce(into: [:]) { ranks, image in
             let rank = ImageName.isAmong(essential, image.name) ? 0 : used.contains(image.name) ? 1 : 2
@@ -114,8 +114,8 @@ struct Adoption: Sendable {
 
     private func unadopted() async throws -> [Chain] {
         var tops: [String: String] = [:]
-        for blob in try await client.blobs() where blob.labels[StoredImage.snapshotLabel + to] == nil {
-            tops[blob.digest] = blob.labels[StoredImage.snapshotLabel + from]
+        for blob in try await client.blobs() where blob.labels[ContainerdImage.snapshotLabel + to] == nil {
+            tops[blob.digest] = blob.labels[ContainerdImage.snapshotLabel + from]
         }
         return try await chains(tops)
     }
@@ -124,7 +124,7 @@ struct Adoption: Sendable {
         let chains = try await unadopted()
         guard !chains.isEmpty else { return [] }
         log.sayOnce("making \(chains.count) images of \(from) available to chunksnap")
-        let images: [StoredImage] = try await client.storedImages()
+        let images: [ContainerdImage] = try await client.storedImages()
         let ranks: [String: Int] = try await ranks(of: images, essential: essential)
         let discarded = Set(images.filter { !$0.missingLayers.isEmpty }.map(\.config))
         return try await adopt(Self.sorted(chains, by: ranks)) { ranks[$0] == 0 }.map { config, error in
@@ -136,7 +136,7 @@ struct Adoption: Sendable {
     }
 
     /// Adopts essential images.
-    func adopt(_ images: [StoredImage]) async throws {
+    func adopt(_ images: [ContainerdImage]) async throws {
         let chains = try await chains(images.reduce(into: [:]) { $0[$1.config] = $1.snapshots[from] })
         guard !chains.isEmpty else { return }
         if let error = try await adopt(chains, isEssential: { _ in true }).values.first { throw error }
@@ -208,7 +208,7 @@ struct Adoption: Sendable {
         }
         // A layer that was there may have been collected since. This fails then, and holds it otherwise.
         if await layers.wasPresent(top) { _ = try await client.prepare(Self.key, parent: top, in: to, isView: true) }
-        try await client.label(chain.config, StoredImage.snapshotLabel + to, top)
+        try await client.label(chain.config, ContainerdImage.snapshotLabel + to, top)
     }
 
     private func copy(_ layer: String, above parent: String, from source: String, by method: LayerCopy.Method)

@@ -41,7 +41,7 @@ struct Snapshots {
         guard try await !areInUse() else { throw InstallError("containers still have snapshots of chunksnap") }
         for blob in try await client.blobs() {
             // A slash and any name may follow.
-            for label in blob.labels.keys where (label + "/").hasPrefix(StoredImage.snapshotLabel + "chunkd/") {
+            for label in blob.labels.keys where (label + "/").hasPrefix(ContainerdImage.snapshotLabel + "chunkd/") {
                 do { try await client.label(blob.digest, label, nil) } catch let error as RPCError
                     where error.code == .notFound
                 {}

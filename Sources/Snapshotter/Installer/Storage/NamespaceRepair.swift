@@ -46,7 +46,7 @@ struct NamespaceRepair {
         _ client: ContainerdClient, isIdle: Bool
     ) async throws -> (labels: Set<Label>, containers: Set<Reconciliation.Container>) {
         let labels: [Label] = try await client.blobs().flatMap { blob in
-            blob.labels.filter { ($0.key + "/").hasPrefix(StoredImage.snapshotLabel + "chunkd/") }
+            blob.labels.filter { ($0.key + "/").hasPrefix(ContainerdImage.snapshotLabel + "chunkd/") }
                 .map { Label(blob: blob.digest, key: $0.key, snapshot: $0.value) }
         }
         let all: [WireContainer] = try await client.containers().filter { $0.snapshotter == "chunkd" }

@@ -7,7 +7,7 @@ extension DistributionSimulation {
     /// Number of chunks of one answer that are on their way at once, as in a TCP window.
     private static let window = 2
 
-    /// Serves a request or refuses it, by the rules of `BlobTable.look`.
+    /// Serves a request or refuses it, by the rules of `SharedBlobTable.look`.
     mutating func serve(_ request: DistributionMessage.Request, to asker: Int, at node: DistributionNode) {
         guard simulation.now >= node.loaded else {
             noteAnswered(request.id, to: asker, at: node)

@@ -2,8 +2,8 @@ import ChunkCore
 import HTTPServing
 import PeerNetwork
 
-/// The connections between simulated nodes. `Admission`, `ConnectionSlots` and `RequestBudget` decide here as they do
-/// in a node's server. Connections are kept as a node's client keeps them.
+/// The connections between simulated nodes. `ConnectionAdmission`, `ConnectionSlots` and `RequestBudget` decide here as
+/// they do in a node's server. Connections are kept as a node's client keeps them.
 struct SimulatedConnections {
     /// Chunks and messages use separate connections. The messages here are mounts.
     enum Kind {
@@ -34,7 +34,7 @@ struct SimulatedConnections {
     }
 
     private struct Server {
-        var admission: Admission
+        var admission: ConnectionAdmission
         var slots: ConnectionSlots<UInt64>
         var budget = RequestBudget(RequestBudget.Limits())
         /// The time when the event loop has finished the handshakes that it has begun.
@@ -67,7 +67,7 @@ struct SimulatedConnections {
     init(_ names: [NodeName], descriptors: Int) {
         self.names = names
         let limits = PeerServerLimits(descriptors: descriptors)
-        let server = Server(admission: Admission(limits), slots: ConnectionSlots(limit: limits.connections))
+        let server = Server(admission: ConnectionAdmission(limits), slots: ConnectionSlots(limit: limits.connections))
         servers = [Server](repeating: server, count: names.count)
         clients = [Client](repeating: Client(), count: names.count)
     }

@@ -161,7 +161,7 @@ struct DockerUndoCommand: AsyncParsableCommand {
 
     /// Docker will still list these images, and needs their layers to unpack them for its other driver.
     private static func fetchLayers(_ containerd: DockerInfo.Containerd) async throws {
-        let store = LayerStore(
+        let store = LayerImporter(
             containerd: ContainerdClient(socket: containerd.address, namespace: containerd.namespace))
         let images = try await store.images(nil)
         let origins = try LayerOrigins(try SettingsLoader().load(), try RegistryOptions.parse([]), for: images)

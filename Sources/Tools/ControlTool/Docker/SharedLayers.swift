@@ -80,7 +80,7 @@ actor SharedLayers {
     }
 
     /// One for each incomplete layer that chunkd has only from other repositories.
-    private func requests(for image: StoredImage) async throws -> [Request] {
+    private func requests(for image: ContainerdImage) async throws -> [Request] {
         guard let own = PulledImages.source(of: image).flatMap({ try? Reference($0) }) else { return [] }
         let client = ControlClient(socketPath: try connection.settings().controlSocket, timeout: .zero)
         let known: ImagesReply = try await withTimeout(Self.listTimeout) { try await client.images() }

@@ -44,7 +44,7 @@ extension ImageFiles {
             readers[wanted.piece.device] = try await devices[wanted.piece.device].open()
         }
         var runs = ChunkRuns(pieces: pieces, indexes: readers.mapValues(\.index))
-        let delivery = Delivery(pieces, take)
+        let delivery = ChunkSplitter(pieces, take)
         try await withThrowingTaskGroup(of: (Int, ChunkRuns.Run, [[UInt8]]).self) { group in
             var (begun, delivered, next) = (0, 0, runs.next())
             var ready: [Int: (ChunkRuns.Run, [[UInt8]])] = [:]
@@ -133,7 +133,7 @@ private struct ChunkRuns: IteratorProtocol {
 }
 
 /// Divides chunks, which come in the order of the pieces, among the pieces.
-private final class Delivery: @unchecked Sendable {
+private final class ChunkSplitter: @unchecked Sendable {
     // @unchecked: one job after the other uses it.
     private let pieces: [WantedPiece]
     private let taker: ImageFiles.Taker

@@ -39,7 +39,7 @@ struct IndexedImage {
         let image: OCIImage = try ImageBuildError.wrapping(.badSource, reference.description) {
             try OCIImage(manifest: manifest, config: config)
         }
-        let pem: [UInt8] = ImageOpener.authorities(in: authorities)
+        let pem: [UInt8] = ImageFilesOpener.authorities(in: authorities)
         let found: IndexFinder.Found?
         do { found = try await finder.index(of: digest, at: .registry(reference), trusting: pem) } catch {
             return .failure(Unusable(reason: "its lazy index cannot be read: \(error)"))

@@ -101,10 +101,11 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     private func blobLimit() throws -> UInt64? {
         guard let maxBlobSize else { return nil }
-        guard let size = Units.size(maxBlobSize), size >= BuildOptions.minMaxBlobSize else {
+        guard let size = SettingUnits.size(maxBlobSize), size >= BuildOptions.minMaxBlobSize else {
             throw ValidationError(
-                "--max-blob-size: expected \(Units.sizeForm) of at least "
-                    + "\(Units.text(size: BuildOptions.minMaxBlobSize)), found \(OCISpecError.quote(maxBlobSize))")
+                "--max-blob-size: expected \(SettingUnits.sizeForm) of at least "
+                    + "\(SettingUnits.text(size: BuildOptions.minMaxBlobSize)), found \(OCISpecError.quote(maxBlobSize))"
+            )
         }
         return size
     }

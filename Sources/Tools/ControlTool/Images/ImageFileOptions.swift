@@ -33,7 +33,7 @@ struct ImageFileOptions: ParsableArguments {
         let location = try ImageDestination(argument: reference)
         let progress = ProgressLine(output)
         defer { progress.end() }
-        let opener = ImageOpener(
+        let opener = ImageFilesOpener(
             registry: try registry.client(connection, for: reference),
             platform: try platform.map { try Platform($0) },
             indexers: indexers, indexRepository: try connection.settings().indexer.repository,

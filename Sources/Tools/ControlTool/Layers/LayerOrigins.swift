@@ -19,7 +19,7 @@ struct LayerOrigins: Sendable {
     /// The source of the passwords that the mirror may get.
     private let forMirror: RegistryConfiguration
 
-    init(_ settings: AgentSettings, _ options: RegistryOptions, for images: [LayerStore.Image]) throws {
+    init(_ settings: AgentSettings, _ options: RegistryOptions, for images: [LayerImporter.Image]) throws {
         self.settings = settings
         var direct = try options.configuration(settings, for: images.flatMap(\.names))
         let credentials = settings.credentials

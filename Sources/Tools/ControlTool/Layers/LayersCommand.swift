@@ -18,7 +18,7 @@ struct ContainerdOptions: ParsableArguments {
     @Option(name: [.short, .long], help: "containerd's namespace; Docker's is moby.")
     var namespace = "k8s.io"
 
-    var store: LayerStore { LayerStore(containerd: ContainerdClient(socket: address, namespace: namespace)) }
+    var store: LayerImporter { LayerImporter(containerd: ContainerdClient(socket: address, namespace: namespace)) }
 }
 
 struct FetchLayersCommand: AsyncParsableCommand {
@@ -52,7 +52,7 @@ struct FetchLayersCommand: AsyncParsableCommand {
     func run() async throws {
         let store = containerd.store
         let selectors = names.map(ImageSelector.init)
-        let images: [LayerStore.Image]
+        let images: [LayerImporter.Image]
         do { images = try await store.images(all ? nil : selectors) } catch let error as RPCError {
             throw ToolError(
                 "system", "cannot list containerd's images: \(error.message)",

@@ -55,7 +55,7 @@ struct LimitsCommand: AsyncParsableCommand {
 /// Rates as `chunkctl limits` reads and prints them.
 enum LimitsText {
     static func text(_ reply: LimitsReply) -> String {
-        func rate(_ value: UInt64?) -> String { value.map { Units.text(size: $0) + "/s" } ?? "none" }
+        func rate(_ value: UInt64?) -> String { value.map { SettingUnits.text(size: $0) + "/s" } ?? "none" }
         return Table.pairs([
             ("download", rate(reply.downloadBytesPerSecond)), ("registry", rate(reply.registryBytesPerSecond)),
             ("prefetch", rate(reply.prefetchBytesPerSecond)), ("upload", rate(reply.uploadBytesPerSecond)),
@@ -66,14 +66,14 @@ enum LimitsText {
     /// Bytes per second, 0 for none; nil when the option was not given.
     static func rate(_ option: String, _ text: String?, atLeast least: UInt64 = 1) throws -> UInt64? {
         guard let text else { return nil }
-        guard let rate = Units.rate(text) else {
+        guard let rate = SettingUnits.rate(text) else {
             throw ValidationError(
-                "\(option): expected a rate such as 50MiB/s, or none\(Units.advice(forRate: text)); found \"\(text.prefix(80))\""
+                "\(option): expected a rate such as 50MiB/s, or none\(SettingUnits.advice(forRate: text)); found \"\(text.prefix(80))\""
             )
         }
         guard let rate else { return 0 }
         guard rate >= least else {
-            throw ValidationError("\(option): expected at least \(Units.text(size: least))/s, found \(text)")
+            throw ValidationError("\(option): expected at least \(SettingUnits.text(size: least))/s, found \(text)")
         }
         return rate
     }

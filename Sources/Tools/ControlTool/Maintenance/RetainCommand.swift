@@ -31,7 +31,7 @@ struct RetainCommand: AsyncParsableCommand {
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
-        guard let limit = Units.duration(timeout), limit > .zero else {
+        guard let limit = SettingUnits.duration(timeout), limit > .zero else {
             throw ToolError("usage", "--timeout: expected a positive duration such as 30s or 10m", exit: .usage)
         }
         let reference: String = try selection.applied(to: self.reference)

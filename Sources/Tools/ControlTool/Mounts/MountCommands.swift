@@ -60,7 +60,7 @@ struct MountCommand: AsyncParsableCommand {
         if !isImage(reference), !reference.contains("://"), isImage(directory) {
             throw ValidationError("the image comes first: chunkctl mount \(directory) \(reference)")
         }
-        if let wait, Units.duration(wait) == nil {
+        if let wait, SettingUnits.duration(wait) == nil {
             throw ValidationError("--wait: expected a duration such as 60s, found \"\(wait.prefix(80))\"")
         }
         if persist, reference.contains("://") || reference.contains("?") {
@@ -162,7 +162,7 @@ struct MountCommand: AsyncParsableCommand {
         let start: ContinuousClock.Instant = .now
         var waited: Duration = .zero
         var reported: Set<ControlError.Code> = []
-        let end = start + (wait.flatMap(Units.duration) ?? .zero)
+        let end = start + (wait.flatMap(SettingUnits.duration) ?? .zero)
         let hub: HubOverrides? = try ModelRequests.hub(for: reference)
         let progress: ProgressLine = ProgressLine(common.output)
         defer { progress.end() }

@@ -47,7 +47,7 @@ struct ImagesCommand: AsyncParsableCommand {
     func run() async throws {
         guard cluster else { return try await Self.show(common) }
         let references: [Reference] = try images.filter { DigestPrefix($0) == nil }.map { try Reference($0) }
-        guard let limit = Units.duration(timeout ?? "10m"), limit > .zero else {
+        guard let limit = SettingUnits.duration(timeout ?? "10m"), limit > .zero else {
             throw ToolError("usage", "--timeout: expected a positive duration such as 30s or 10m", exit: .usage)
         }
         let client: ControlClient = try common.client()

@@ -64,7 +64,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
 
     private func duration() throws -> Duration? {
         guard let limit else { return nil }
-        guard let duration = Units.duration(limit), duration > .zero else {
+        guard let duration = SettingUnits.duration(limit), duration > .zero else {
             throw ValidationError("--for: expected a duration such as 30s, found \"\(limit.prefix(80))\"")
         }
         return duration

@@ -55,7 +55,7 @@ struct UICommand: AsyncParsableCommand {
     }
 
     private func idleLimit() throws -> Duration {
-        guard let limit: Duration = Units.duration(idleTimeout), limit > .zero else {
+        guard let limit: Duration = SettingUnits.duration(idleTimeout), limit > .zero else {
             throw ValidationError("--idle-timeout: expected a duration such as 30m, found \"\(idleTimeout)\"")
         }
         return limit

@@ -20,7 +20,7 @@ final class PeerConnections: Sendable {
     }
 
     private struct State {
-        var admission: Admission
+        var admission: ConnectionAdmission
         var members: [ObjectIdentifier: Member] = [:]
         /// Connections that are not closed yet.
         var open = 0
@@ -39,7 +39,7 @@ final class PeerConnections: Sendable {
     init(limits: PeerServerLimits, store: IdentityStore, observer: @escaping PeerTransportObserver) {
         self.store = store
         self.observer = observer
-        state = Mutex(State(admission: Admission(limits)))
+        state = Mutex(State(admission: ConnectionAdmission(limits)))
         slots = ServerConnections(limit: limits.connections) { loss in
             if loss == .displaced { observer(.displaced) }
         }

@@ -5,7 +5,7 @@ import OCISpec
 import RegistryClient
 
 /// Adds the layers that a lazy pull skipped to containerd's content store, where exports, pushes and scanners read them.
-struct LayerStore: Sendable {
+struct LayerImporter: Sendable {
     /// An index or manifest, with all its names in containerd.
     struct Image: Sendable {
         let target: Digest
@@ -84,7 +84,7 @@ struct LayerStore: Sendable {
         switch try? OCIJSON.document(bytes, mediaType: nil).document {
         case .manifest(let manifest):
             let config = labels["\(manifest.config.digest)"] ?? [:]
-            let isUnpacked = config.keys.contains { $0.hasPrefix(StoredImage.snapshotLabel) }
+            let isUnpacked = config.keys.contains { $0.hasPrefix(ContainerdImage.snapshotLabel) }
             return depth == 0 || isUnpacked ? [(digest, manifest)] : []
         case .index(let index):
             var found: [(Digest, Manifest)] = []

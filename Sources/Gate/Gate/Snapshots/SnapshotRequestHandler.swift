@@ -6,7 +6,7 @@ import Synchronization
 
 /// Carries out chunksnap's requests for images and layers, and keeps chunkd from taking them away: between the answer
 /// to containerd and containerd's own mount, nothing else shows that they are needed. Thread-safe.
-final class PullCoordinator: Sendable {
+final class SnapshotRequestHandler: Sendable {
     private let images: ImageAdmin
     private let layers: SnapshotLayers
     /// Sends to chunkd, which has to know the mounted images, or it would not fetch for their readers.

@@ -1,7 +1,7 @@
 internal import Foundation
 
 /// One name of an image in containerd, and what the node has of it.
-package struct StoredImage: Sendable, Equatable {
+package struct ContainerdImage: Sendable, Equatable {
     package var name: String
     /// The digest that the name refers to: an index or a manifest.
     package var target: String
@@ -59,17 +59,17 @@ extension ContainerdClient {
 
     /// All images, sorted by name. Those whose manifest is gone are left out.
     /// - Parameter isWanted: asked for the target of each.
-    package func storedImages(where isWanted: (String) -> Bool = { _ in true }) async throws -> [StoredImage] {
+    package func storedImages(where isWanted: (String) -> Bool = { _ in true }) async throws -> [ContainerdImage] {
         // An image's record is made last, so its blobs are in the later list.
         let images = try await images().filter { isWanted($0.target.digest) }
         let labels = Dictionary(try await blobs().map { ($0.digest, $0.labels) }) { first, _ in first }
-        var found: [StoredImage] = []
+        var found: [ContainerdImage] = []
         for (target, names) in Dictionary(grouping: images, by: \.target.digest) {
             let variants = try await variants(of: target, labels: labels, depth: 0)
             guard var image = variants.first(where: { !$0.snapshots.isEmpty }) ?? variants.first else { continue }
             image.target = target
-            for (key, paths) in labels[target] ?? [:] where key.hasPrefix(StoredImage.sourceLabel) {
-                let host: Substring = key.dropFirst(StoredImage.sourceLabel.count)
+            for (key, paths) in labels[target] ?? [:] where key.hasPrefix(ContainerdImage.sourceLabel) {
+                let host: Substring = key.dropFirst(ContainerdImage.sourceLabel.count)
                 image.sources.formUnion(paths.split(separator: ",").map { "\(host)/\($0)" })
             }
             for record in names {
@@ -82,14 +82,14 @@ extension ContainerdClient {
 
     private func variants(
         of digest: String, labels: [String: [String: String]], depth: Int
-    ) async throws -> [StoredImage] {
+    ) async throws -> [ContainerdImage] {
         guard labels[digest] != nil, depth <= ImageLinks.maxDepth else { return [] }
         let links: ImageLinks?
         do {
             links = ImageLinks(json: try await read(digest, limit: ImageLinks.maxBytes))
         } catch let error as RPCError where [.notFound, .resourceExhausted].contains(error.code) { return [] }
         guard let config = links?.config?.digest else {
-            var found: [StoredImage] = []
+            var found: [ContainerdImage] = []
             for link in links?.manifests ?? [] where [nil, Self.architecture].contains(link.platform?.architecture) {
                 found += try await variants(of: link.digest, labels: labels, depth: depth + 1)
             }
@@ -97,11 +97,11 @@ extension ContainerdClient {
         }
         let layers = links?.layers?.map(\.digest) ?? []
         var snapshots: [String: String] = [:]
-        for (key, top) in labels[config] ?? [:] where key.hasPrefix(StoredImage.snapshotLabel) {
-            snapshots[String(key.dropFirst(StoredImage.snapshotLabel.count))] = top
+        for (key, top) in labels[config] ?? [:] where key.hasPrefix(ContainerdImage.snapshotLabel) {
+            snapshots[String(key.dropFirst(ContainerdImage.snapshotLabel.count))] = top
         }
         return [
-            StoredImage(
+            ContainerdImage(
                 name: "", target: digest, manifest: digest, config: config, layers: layers,
                 missingLayers: layers.filter { labels[$0] == nil }, snapshots: snapshots)
         ]
@@ -121,7 +121,7 @@ extension ContainerdClient {
     /// - Parameter isWanted: asked for each name. The kubelet finds an image by any of its names, so answer alike for all.
     /// - Returns: the removed names.
     @discardableResult
-    package func forget(where isWanted: (StoredImage) -> Bool = { _ in true }) async throws -> [String] {
+    package func forget(where isWanted: (ContainerdImage) -> Bool = { _ in true }) async throws -> [String] {
         let names = try await storedImages()
             .filter { $0.snapshots["chunkd"] != nil && !$0.worksOnOverlayfs && isWanted($0) }.map(\.name)
         for name in names { try await removeImage(name) }

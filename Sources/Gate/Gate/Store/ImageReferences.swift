@@ -2,7 +2,7 @@ import ChunkCore
 import Synchronization
 
 /// Which images name which blobs and layers, so that a removal need not read the other images. Thread-safe.
-final class ImageIndex: Sendable {
+final class ImageReferences: Sendable {
     /// What one image names.
     struct Parts {
         /// By the names of their directories.

@@ -2,7 +2,7 @@ import ChunkCore
 
 /// A layer that is being written to `data` and `headers.zst` in its staged directory. The directory is removed when the
 /// draft is released. One user at a time.
-protocol Draft: AnyObject, Sendable {
+protocol StagedDraft: AnyObject, Sendable {
     var layer: Digest { get }
     /// Takes the next bytes. The caller's memory must not change meanwhile.
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError)

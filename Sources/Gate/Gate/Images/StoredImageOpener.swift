@@ -9,7 +9,7 @@ import Synchronization
 ///
 /// The gate makes the bootstrap of an OCI image itself, from the headers of the layers that its config names, so
 /// no other process can give a file another one's content.
-struct ImageOpener {
+struct StoredImageOpener {
     let store: Store
     let blobs: BlobTable
     let mounts: ImageMounts

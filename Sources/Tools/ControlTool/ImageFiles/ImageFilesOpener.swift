@@ -9,7 +9,7 @@ import OCISpec
 import RegistryClient
 
 /// Opens images, so that their files can be read without a mount. Manifest, config and metadata are fetched.
-package struct ImageOpener: Sendable {
+package struct ImageFilesOpener: Sendable {
     let registry: RegistryClient
     let platform: Platform?
     /// File with the authorities whose indexers may attest the layers of OCI images.

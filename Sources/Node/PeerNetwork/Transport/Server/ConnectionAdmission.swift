@@ -4,7 +4,7 @@ import ChunkCore
 ///
 /// A handshake costs almost a millisecond of processor time before a name is proven. So the addresses of known members
 /// have a share of their own, which strangers cannot take, and each address has a limit within its share.
-package struct Admission: Sendable {
+package struct ConnectionAdmission: Sendable {
     /// The handshakes of all members, or of all strangers.
     private struct Share: Sendable {
         var running = 0

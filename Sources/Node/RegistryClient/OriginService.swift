@@ -4,7 +4,7 @@ import LinuxSystem
 import OCISpec
 
 /// A kind of service that has images or models. `client` knows for whom a request is made.
-package protocol Origin: Sendable {
+package protocol OriginService: Sendable {
     /// The verified manifest or index. Getting it shows that the requester has access.
     func manifest(_ reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> FetchedManifest
     func size(of blob: Digest, in reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> UInt64
@@ -20,7 +20,7 @@ package protocol Origin: Sendable {
     var pendingDownloads: [PendingDownload] { get }
 }
 
-extension Origin {
+extension OriginService {
     package var rateLimitTime: Duration { .zero }
     package func dropTemporaryCopies() -> Bool { false }
     package var pendingDownloads: [PendingDownload] { [] }
@@ -60,7 +60,7 @@ package struct RangeRequest: Sendable {
 }
 
 extension RegistryClient {
-    func origin(_ reference: Reference) -> any Origin {
+    func origin(_ reference: Reference) -> any OriginService {
         switch reference.originKind {
         case .registry: RegistryOrigin()
         case .hub: HubOrigin()
@@ -71,7 +71,7 @@ extension RegistryClient {
 
     package var pendingDownloads: [PendingDownload] { buckets.withLock { $0 }?.pendingDownloads ?? [] }
 
-    package func use(buckets origin: any Origin) { buckets.withLock { $0 = origin } }
+    package func use(buckets origin: any OriginService) { buckets.withLock { $0 = origin } }
 
     package func delay(of reference: Reference) -> OriginDelay? { origin(reference).delay(of: reference, self) }
 
@@ -83,7 +83,7 @@ extension RegistryClient {
 }
 
 /// An OCI registry and its mirrors.
-private struct RegistryOrigin: Origin {
+private struct RegistryOrigin: OriginService {
     func manifest(_ reference: Reference, _ client: RegistryClient) async throws(RegistryError) -> FetchedManifest {
         try await client.registryManifest(reference)
     }

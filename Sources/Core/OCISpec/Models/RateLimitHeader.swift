@@ -1,5 +1,5 @@
 /// The `RateLimit` header (draft-ietf-httpapi-ratelimit-headers-09), such as `"api";r=0;t=55`.
-package enum RateLimit {
+package enum RateLimitHeader {
     /// The time until all exhausted quotas are reset, at most `limit`. Nil if the value names none.
     package static func delay(_ value: String, limit: Duration) -> Duration? {
         guard value.utf8.count <= OCILimits.maxHeaderValueLength else { return nil }

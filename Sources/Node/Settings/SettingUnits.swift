@@ -2,7 +2,7 @@ import ChunkCore
 
 /// Values with units, as the configuration has them. Only `0` needs no unit. A text with more than one meaning is nil,
 /// so that `50GB` or a bare `5` is an error and never a guess.
-package enum Units {
+package enum SettingUnits {
     /// The form of a size, for error messages and the documentation.
     package static let sizeForm = "a size such as 512KiB, 8MiB or 50GiB (B, KiB, MiB, GiB, TiB)"
     package static let rateForm = "a rate such as 100MiB/s, or unlimited"

@@ -7,7 +7,7 @@ import LinuxSystem
 import PeerNetwork
 
 /// The blobs whose chunks this node shares. Decides on the answers to peers' requests for them. A value.
-struct BlobTable {
+struct SharedBlobTable {
     var own: NodeName
     var isLeaving: Bool = false
     var admission = UploadAdmission()

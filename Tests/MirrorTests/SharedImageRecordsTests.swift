@@ -13,23 +13,24 @@ import Testing
 
     private var path: String { directory.path + "/images" }
 
-    private func record(_ number: Int, isPublic: Bool = true) -> ImageRecords.Record {
+    private func record(_ number: Int, isPublic: Bool = true) -> SharedImageRecords.Record {
         let manifest = Array("{\"number\": \(number)}\n".utf8)
-        return ImageRecords.Record(name: "registry.example:5000/app/\(number)", isPublic: isPublic, manifest: manifest)
+        return SharedImageRecords.Record(
+            name: "registry.example:5000/app/\(number)", isPublic: isPublic, manifest: manifest)
     }
 
     @Test("what was written is read, and what was removed is not")
     func keeps() throws {
-        let records = try ImageRecords(directory: path)
+        let records = try SharedImageRecords(directory: path)
         for number in 0..<4 { try records.write(record(number, isPublic: number % 2 == 0)) }
         records.remove(SHA256.hash(record(2).manifest))
-        let found = try ImageRecords(directory: path).load(limit: 10)
+        let found = try SharedImageRecords(directory: path).load(limit: 10)
         let kept = [record(0), record(1, isPublic: false), record(3, isPublic: false)]
         #expect(found.sorted { $0.name < $1.name } == kept)
     }
 
     @Test func aRecordThatCannotBeOpenedIsNotDeleted() throws {
-        let records = try ImageRecords(directory: path)
+        let records = try SharedImageRecords(directory: path)
         let name: String = SHA256.hash([1]).hex
         try #require(mknod(path + "/" + name, S_IFSOCK | 0o600, 0) == 0)
         #expect(try records.load(limit: 10) == [])
@@ -38,7 +39,7 @@ import Testing
 
     @Test("the latest are kept, up to the limit")
     func limit() throws {
-        let records = try ImageRecords(directory: path)
+        let records = try SharedImageRecords(directory: path)
         for number in 0..<5 {
             try records.write(record(number))
             let file = path + "/" + SHA256.hash(record(number).manifest).hex
@@ -50,7 +51,7 @@ import Testing
 
     @Test("whatever is damaged, half-written or not of this form is deleted")
     func damaged() throws {
-        let records = try ImageRecords(directory: path)
+        let records = try SharedImageRecords(directory: path)
         let good = record(0)
         try records.write(good)
         let name = SHA256.hash(good.manifest).hex

@@ -5,7 +5,7 @@ import LinuxSystem
 
 /// The OCI images that are shared with peers, kept over restarts: docs/internals/formats/mirror.md, "On disk". Without them
 /// the blobs on disk would belong to no image until it is pulled again. Thread-safe; every call blocks on the disk.
-package struct ImageRecords: Sendable {
+package struct SharedImageRecords: Sendable {
     package struct Record: Sendable, Equatable {
         /// `HOST[:PORT]/REPOSITORY` that it was pulled from.
         package let name: String
