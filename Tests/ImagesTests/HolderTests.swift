@@ -200,7 +200,7 @@ import Testing
             try await run(node: 0, isPrivate: true) { node in
                 let table: ImageTable = node.agent.images.table
                 try #require(await Wait.eventually(.seconds(60)) { await table.isComplete })
-                await node.agent.images.evictor.kept.tell()
+                await node.agent.images.evictor.kept.sendToGate()
                 #expect(try String(contentsOf: releasedList, encoding: .utf8) == "null")
                 #expect(await table.hides(image.manifest, from: "r.example/other") == true)
                 #expect(await table.retained.isEmpty)
@@ -227,7 +227,7 @@ import Testing
         try await run(node: 0, isPrivate: true) { node in
             let table: ImageTable = node.agent.images.table
             try #require(await Wait.eventually(.seconds(60)) { await table.isComplete })
-            await node.agent.images.evictor.kept.tell()
+            await node.agent.images.evictor.kept.sendToGate()
             #expect(await table.hides(image.manifest, from: "r.example/other") == true)
             #expect(try node.gate.withholds(image.manifest))
             #expect(try String(contentsOf: releasedList, encoding: .utf8) == "null")

@@ -133,7 +133,7 @@ package struct ImageAccess {
     }
 
     /// Returns the admission for the next `authorize`.
-    /// - Parameter parts: describes the image's blobs.
+    /// - Parameter parts: loads the parts of the image's blobs.
     package func prove(
         _ unproven: Unproven, _ admission: Admission, parts: @Sendable (ResolvedManifest) async throws -> [BlobParts]
     ) async throws -> Admission {

@@ -55,8 +55,8 @@ struct NoticeRouter: Sendable {
                     fetchQueue.post(
                         .evictionEnded(registry.dropTemporaryCopies() ? true : await images.space.makeRoom()))
                 }
-            case .unattached(let handle): Task { await images.sync.takeImage(withHandle: handle) }
-            case .undescribed(let blob): Task { await images.sync.findDescription(of: blob) }
+            case .unattached(let handle): Task { await images.sync.restoreImage(withHandle: handle) }
+            case .undescribed(let blob): Task { await images.sync.reopenImages(with: blob) }
             }
         }
     }

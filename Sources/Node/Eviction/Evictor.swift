@@ -15,7 +15,7 @@ import Telemetry
 /// Unmounts and removes images, each under its lock. `EvictionPolicy` chooses them.
 @ImageActor
 package struct Evictor {
-    /// Time for which a user's command waits for another operation on an image, such as its takeover after a restart.
+    /// Time for which a user's command waits for another operation on an image, such as restoring it after a restart.
     private static let busyTimeout: Duration = .seconds(20)
 
     package let dependencies: ImageDependencies
@@ -120,7 +120,7 @@ package struct Evictor {
             }
         }
         if isPinned { table.claim(digest) }
-        await kept.tell()
+        await kept.sendToGate()
         dependencies.logger.info(
             isPinned ? "image pinned" : "image unpinned", metadata: ["manifest": "\(digest)"])
     }
@@ -156,7 +156,7 @@ package struct Evictor {
     /// its lock.
     package func forget(_ digest: Digest) async {
         var keys: [BlobKey] = table.states[digest]?.keys ?? []
-        // It was not taken over on this connection.
+        // It was not restored on this connection.
         if keys.isEmpty { keys = await recorder.attempt { try await $0.image(digest)?.blobs.map(\.key) ?? [] } ?? [] }
         // Another image may have come meanwhile.
         let alone: [BlobKey] = withdraw(keys, of: digest)
@@ -247,7 +247,7 @@ package struct Evictor {
         if kept.shares.contains(digest) {
             if table.isMounted(digest) || table.retained.contains(digest) { return nil }
             table.apply(.retained, to: digest)
-            await kept.tell()
+            await kept.sendToGate()
             return nil
         }
         do { return try await close(digest) ? try await remove(digest) : nil } catch let error as AgentError

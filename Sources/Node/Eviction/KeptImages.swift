@@ -19,7 +19,7 @@ package final class KeptImages {
     /// The images of which a holder has a share, including the node's own.
     package var shares: Set<Digest> = []
     /// The last list, and the connection that has taken it.
-    private var told: (connection: UInt64, images: Set<Digest>, withheld: Set<Digest>)?
+    private var lastSent: (connection: UInt64, images: Set<Digest>, withheld: Set<Digest>)?
     private var lastCall: Task<Void, Never>?
     /// The images that the gate has confirmed to withhold.
     private var confirmed: Set<Digest> = []
@@ -55,7 +55,7 @@ package final class KeptImages {
 
     /// Throws unless a retained image is public, or is withheld even after a crash. Call it before the gate stores it.
     package func withhold(_ image: Digest) async throws(AgentError) {
-        await tell()
+        await sendToGate()
         guard isPublic(image) || confirmed.contains(image) && saved?.withholds(image) == true else {
             throw AgentError(.incomplete, "cannot withhold private image \(image) from this node's pods")
         }
@@ -72,16 +72,16 @@ package final class KeptImages {
     }
 
     /// Calls run in order, so that an older list cannot replace a newer one.
-    package func tell() async {
+    package func sendToGate() async {
         let call: Task<Void, Never> = Task { [lastCall] in
             await lastCall?.value
-            await tellNow()
+            await sendNow()
         }
         lastCall = call
         await call.value
     }
 
-    private func tellNow() async {
+    private func sendNow() async {
         let pinned: [Digest]? = await tolerating("cannot list pinned images") {
             try await dependencies.catalogue.pinnedImages()
         }
@@ -91,15 +91,17 @@ package final class KeptImages {
         let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(shares)
         let withheld: Set<Digest> = table.possiblyRetained.filter { !isPublic($0) }
         await save(withheld.isSubset(of: table.retained) ? .retained(withheld) : .unknown)
-        guard told?.connection != gate.number || told?.images != images || told?.withheld != withheld else { return }
+        guard lastSent?.connection != gate.number || lastSent?.images != images || lastSent?.withheld != withheld else {
+            return
+        }
         // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
         do {
             try await dependencies.gate.keepImages(images, withheld: withheld)
             confirmed = withheld
         } catch {
-            (confirmed, told) = ([], nil)
+            (confirmed, lastSent) = ([], nil)
             guard (error as? AgentError)?.errno == ENOSYS else { return }
         }
-        told = (gate.number, images, withheld)
+        lastSent = (gate.number, images, withheld)
     }
 }

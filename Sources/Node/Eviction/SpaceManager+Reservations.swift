@@ -15,8 +15,8 @@ struct ReservationState {
     var waiting: [UInt64: ContinuousClock.Instant] = [:]
     /// Whether the fetch engine runs only the covered jobs.
     var isHolding: Bool = false
-    /// The connection on which the gate was last told whether images need a reservation, and what it was told.
-    var told: (connection: UInt64, areRequired: Bool)?
+    /// The last `requireReservations` that the gate has accepted, and its connection.
+    var lastSent: (connection: UInt64, areRequired: Bool)?
 }
 
 // A mounted image is hydrated only into space that the gate has allocated: docs/operate/storage.md, "Reserved space".
@@ -31,7 +31,7 @@ extension SpaceManager {
             .reduce(into: [:]) { $0[$1.key] = absentBytes(of: $1.key) }
     }
 
-    /// The bytes that were absent when the gate last described the image.
+    /// The bytes that were absent when the gate last reported the image.
     func absentBytes(of image: Digest) -> UInt64 {
         (evictor.table.states[image]?.info.blobs ?? []).reduce(0) {
             $0 + $1.rawSize - min($1.rawSize, $1.residentBytes)
@@ -102,13 +102,13 @@ extension SpaceManager {
     package func maintainReservations() async {
         let areRequired = hydrator.settings.enabled
         if let connection = dependencies.gate.current?.number,
-            reservations.told.map({ $0 == (connection, areRequired) }) != true
+            reservations.lastSent.map({ $0 == (connection, areRequired) }) != true
         {
-            let isTold: Bool? = await toleratingAbsence("cannot tell chunkgate to require reservations") {
+            let isSent: Bool? = await toleratingAbsence("cannot tell chunkgate to require reservations") {
                 try await dependencies.gate.requireReservations(areRequired)
                 return true
             }
-            if isTold == true { reservations.told = (connection, areRequired) }
+            if isSent == true { reservations.lastSent = (connection, areRequired) }
         }
         let jobs = Set(hydrator.jobs.values)
         reservations.covered.formIntersection(jobs)

@@ -166,7 +166,7 @@ package final class ImageService: Sendable {
             await space.keepQuota(resident: (counters[.residentBytes] ?? 0) + (counters[.reservedBytes] ?? 0))
             await space.keepFree()
         }
-        await evictor.kept.tell()
+        await evictor.kept.sendToGate()
         await sweeper.sweepIfDue(evictor)
         await pulls.maintain()
         recovery.maintain(retention?.holder)

@@ -75,7 +75,7 @@ struct Prefetcher {
             resident < chunks ? images.dependencies.cluster?.images.headStart(for: manifest.digest) : nil
         try await admit(resident == chunks ? 0 : total - min(total, before))
         let outcome = await images.locks.holding(manifest.digest) { [fetchQueue, images] in
-            await images.evictor.kept.tell()
+            await images.evictor.kept.sendToGate()
             if resident < chunks {
                 await images.space.prepare(for: total - min(total, before), isPreheat: resolved.request.isPreheat)
             }

@@ -32,7 +32,7 @@ package struct PullRequest: Sendable {
     package var isStreamed: Bool = false
     /// Whether the indexes of a model's files are looked for, and requested after a download.
     package var usesIndexes: Bool = true
-    /// Whether it only takes over an image that an earlier process opened.
+    /// Whether it only restores an image that an earlier process opened.
     package var isRestored: Bool = false
     /// Whether lazy indexes are also looked for in repositories.
     package var searchesRepositories: Bool = true

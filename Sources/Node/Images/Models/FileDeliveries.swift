@@ -93,11 +93,11 @@ package final class FileDeliveries: Sendable {
             do {
                 try await opener.locks.holding(model.key.image) { [self] in
                     let file: StoredFile = try await bring(model, range)
-                    try await reservingSpace(for: model) { reader.settle(.success(file)) }
+                    try await reservingSpace(for: model) { reader.finish(.success(file)) }
                     while true { try await Task.sleep(for: .seconds(3600)) }
                 }
             } catch {
-                guard Self.isLackOfSpace(error) else { return reader.settle(.failure(error)) }
+                guard Self.isLackOfSpace(error) else { return reader.finish(.failure(error)) }
                 reader.pass(PassedFile(range, of: model.grant, model.relay, memory: passing))
             }
         }

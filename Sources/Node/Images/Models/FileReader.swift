@@ -36,7 +36,7 @@ final class FileReader: Sendable {
     private let work: WorkQueue
     private let draft: @Sendable () -> FilePuller.Draft?
     private let state = Mutex(State())
-    private let settled = Signal()
+    private let downloadEnded = Signal()
 
     init(
         _ content: FileContent, range: Range<UInt64>, recipient: ReceiptTable.Recipient, receiptTable: ReceiptTable,
@@ -52,15 +52,15 @@ final class FileReader: Sendable {
     }
 
     /// Reports the end of the download.
-    func settle(_ result: Result<StoredFile, any Error>) {
+    func finish(_ result: Result<StoredFile, any Error>) {
         state.withLock { $0.stored = $0.stored ?? result }
-        settled.wake()
+        downloadEnded.wake()
     }
 
     /// Reports that the file will not be stored. The client gets the rest from the origin, as it would without chunkd.
     func pass(_ file: PassedFile) {
         state.withLock { $0.passed = file }
-        settled.wake()
+        downloadEnded.wake()
     }
 
     func chunk(_ number: Int) async throws -> [UInt8] {
@@ -104,7 +104,7 @@ final class FileReader: Sendable {
     }
 
     private func awaitDownload(atMost limit: Duration?) async throws {
-        await settled.wait(atMost: limit) { state.withLock { $0.stored != nil || $0.passed != nil } }
+        await downloadEnded.wait(atMost: limit) { state.withLock { $0.stored != nil || $0.passed != nil } }
         try Task.checkCancellation()
     }
 

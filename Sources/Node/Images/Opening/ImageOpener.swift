@@ -183,7 +183,7 @@ package struct ImageOpener {
         await peers.join(manifest, isMounting: false)
         let blobs: [BlobParts] = try await prepare(manifest, mount: true, isNew: false)
         try await adopt(opened, as: manifest, isServed: true, pulled: blobs)
-        describe(blobs, isMounted: true)
+        registerBlobs(blobs, isMounted: true)
         noteOrigin(of: manifest)
         pulls.update()
         dependencies.fetchQueue.post(.shared(manifest.keys))
@@ -273,7 +273,7 @@ package struct ImageOpener {
         do {
             await joinPeers(manifest)
             var (opened, blobs) = try await openKnownOrNew(image, fetched?.documents, mount: mount)
-            if image.isClaimed, table.claim(manifest.digest) { await evictor.kept.tell() }
+            if image.isClaimed, table.claim(manifest.digest) { await evictor.kept.sendToGate() }
             var tries = 0
             while true {
                 if manifest.request.inheritedLayers != nil, opened.info.blobs.map(\.digest) != manifest.keys.map(\.blob)
@@ -314,7 +314,7 @@ package struct ImageOpener {
     /// Tells the catalogue, peers and background work about an image that was opened and adopted.
     func publish(_ manifest: ResolvedManifest, _ blobs: [BlobParts], name: String?) async {
         // An image with the same blobs may have been removed meanwhile.
-        describe(blobs, isMounted: table.isMounted(manifest.digest))
+        registerBlobs(blobs, isMounted: table.isMounted(manifest.digest))
         await recorder.record(name, of: manifest, blobs)
         let kind: any ImageKind = kinds.of(manifest)
         kind.offerToPeers()
@@ -378,18 +378,18 @@ package struct ImageOpener {
         )
     }
 
-    /// Fetches all parts except the bootstrap, describes them to the fetch engine and records them, before a reader can
-    /// come.
+    /// Fetches all parts except the bootstrap, registers them with the fetch engine and records them, before a reader
+    /// can come.
     func prepare(_ manifest: ResolvedManifest, mount: Bool, isNew: Bool) async throws -> [BlobParts] {
         let blobs = try await kinds.of(manifest).blobs(isNew: isNew)
         dependencies.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
-        describe(blobs, isMounted: mount || table.isMounted(manifest.digest))
+        registerBlobs(blobs, isMounted: mount || table.isMounted(manifest.digest))
         await recorder.record(manifest, blobs, nil)
         return blobs
     }
 
     /// Tells the fetch engine how to fetch the blobs.
-    func describe(_ blobs: [BlobParts], isMounted: Bool) {
+    func registerBlobs(_ blobs: [BlobParts], isMounted: Bool) {
         for blob in blobs { dependencies.fetchQueue.post(.describe(blob.key, blob.description, isMounted: isMounted)) }
     }
 
@@ -402,7 +402,7 @@ package struct ImageOpener {
         let blobs: [BlobParts] = try await kind.blobs(isNew: false)
         dependencies.cluster?.images.share(blobs.map { ($0.key, $0.description.layout) }, of: manifest.digest)
         // Peers may ask this node to fetch chunks, even of images that have no reader here.
-        describe(blobs, isMounted: table.isMounted(manifest.digest))
+        registerBlobs(blobs, isMounted: table.isMounted(manifest.digest))
         noteOrigin(of: manifest)
         kind.offerToPeers()
         dependencies.fetchQueue.post(.shared(manifest.keys))
@@ -415,8 +415,8 @@ package struct ImageOpener {
         }
     }
 
-    /// Takes over the gate's data on an image: handles and residency go to the fetch engine. Throws `gateAway` when the
-    /// gate has been replaced since it sent them.
+    /// Passes the gate's handles and residency maps of an image to the fetch engine. Throws `gateAway` when the gate has
+    /// been replaced since it sent them.
     /// - Parameter pulled: those that are new to the node count as bytes of a plain pull.
     func adopt(
         _ opened: GateClient.Opened, as manifest: ResolvedManifest, isServed: Bool, pulled: [BlobParts] = []

@@ -33,7 +33,7 @@ final class HeldImages {
         /// When it last had news for the copier, which resets this.
         var changedAt: ContinuousClock.Instant? = .now
         /// Whether the holders together have all copies that they will have.
-        var isSettled: Bool = false
+        var hasAllCopies: Bool = false
         /// Whether its layers are from this node's own copy, and not from a peer's offer.
         var isVerified: Bool = false
         var failures: Int = 0
@@ -109,7 +109,7 @@ final class HeldImages {
             return obstacle(to: subset.offer.manifest)
         }
         guard let entry = entries[image] else { return .noSpace }
-        return entry.obstacle ?? (entry.changedAt != nil && !entry.isSettled || entry.trace != nil ? .copying : nil)
+        return entry.obstacle ?? (entry.changedAt != nil && !entry.hasAllCopies || entry.trace != nil ? .copying : nil)
     }
 
     /// The image in the gate that stands for an offered one.
@@ -219,7 +219,7 @@ final class HeldImages {
             await toleratingAbsence("cannot evict a retained image") { try await opener.evictor.removeRetained(image) }
         }
         distrusted.formIntersection(table.retained)
-        tellPeers()
+        notifyPeers()
         beginAttempts()
     }
 
@@ -269,7 +269,7 @@ final class HeldImages {
             let (image, entry): (Digest, Entry) = waiting.remove(at: next)
             let task = Task {
                 if entry.obstacle != nil { await open(entry) }
-                if entry.isDisputed { await settleDispute(entry.offer) }
+                if entry.isDisputed { await resolveDispute(entry.offer) }
                 await copyTrace(of: image)
                 running[image] = nil
                 // A new holder would otherwise make a plan of all layers for every few images.
@@ -296,7 +296,7 @@ final class HeldImages {
         return ListedImage.overflow(of: listed, limit: Self.maxImages)
     }
 
-    private func tellPeers() {
+    private func notifyPeers() {
         let blobs: [BlobKey] = table.keys(of: Array(table.retained)) + opening.values.joined()
         peers.setRetained(Set(blobs.filter { table.states.images(with: $0).allSatisfy(table.retained.contains) }))
     }
@@ -321,11 +321,11 @@ final class HeldImages {
             entries[image]?.offer.isPublic = opener.dependencies.cluster?.images.isPublic(image)
             if entries[image]?.offer.isPublic == true { entries[image]?.offer.isEntrusted = nil }
             entries[image]?.isVerified = true
-            entries[image]?.isSettled = false
+            entries[image]?.hasAllCopies = false
             entries[image]?.resolved = nil
             entries[image]?.failures = 0
             entries[image]?.changedAt = .now
-            tellPeers()
+            notifyPeers()
         } catch {
             let reason: RetentionProgress.Reason = RetentionOpener.reason(for: error)
             let isAwaited: Bool = reason == .noIndex && entry.failures < indexAttempts
@@ -395,7 +395,7 @@ final class HeldImages {
                 ? entry.offer.reference : found.manifest.isModel ? nil : found.manifest.request.reference.canonical
             try await shares.open(found, name: name) {
                 opening[image] = $0
-                tellPeers()
+                notifyPeers()
             }
         }
     }
@@ -422,7 +422,7 @@ final class HeldImages {
     }
 
     /// Peers look for a public image under other names, so a member must not be able to make it private.
-    private func settleDispute(_ offer: RetentionOffer) async {
+    private func resolveDispute(_ offer: RetentionOffer) async {
         entries[offer.manifest]?.isDisputed = false
         entries[offer.manifest]?.retryAt = .now + .seconds(5)
         // A refusal confirms the description, and after an outage the next offer repeats the question.

@@ -34,9 +34,9 @@ final class Holder {
     private static let round: (bytes: Int, time: Duration) = (256 << 20, .seconds(3))
     private static let repairStep: Int = 32 << 20
     private static let copyTimeout: Duration = .seconds(20)
-    private static let takeoverTimeout: Duration = .seconds(60)
+    private static let restoreTimeout: Duration = .seconds(60)
     /// Time after an offer in which the other holders' inventories may still change the plan.
-    private static let settlingTime: Duration = .seconds(5)
+    private static let convergenceTime: Duration = .seconds(5)
     /// Time until peers are asked again for a layer of which they had nothing to give, unless it is offered again.
     private static let retryInterval: Duration = .seconds(10)
     /// A holder that has failed this often to open what others hold leaves its share to them.
@@ -175,10 +175,10 @@ final class Holder {
         let kept: Set<Digest> = room > 0 ? Set(images.offers.keys) : []
         // The ledger must know whatever the gate keeps while this process is away.
         if exchange(&opener.evictor.kept.shares, with: kept) != kept { await images.save() }
-        await opener.evictor.kept.tell()
+        await opener.evictor.kept.sendToGate()
         let hasCopied: Bool = await copy(
             actions.downloads, within: min(room, budget - min(budget, shareBytes)), &planner)
-        settle(actions, plannedAt: start)
+        noteFinishedImages(actions, plannedAt: start)
         await images.save()
         return hasCopied
     }
@@ -195,7 +195,7 @@ final class Holder {
 
     // MARK: - The share on disk
 
-    /// Updates `layers` and `usedBytes`. False until the gate's images have been taken over.
+    /// Updates `layers` and `usedBytes`. False until the gate's images have been restored.
     private func isMeasured() async throws -> Bool {
         let gate: GateClient = opener.dependencies.gate
         guard table.isComplete, let connection = gate.current else { return false }
@@ -214,9 +214,9 @@ final class Holder {
                     .append(info.manifest)
             }
         }
-        // An image that cannot be taken over must not stop all others.
+        // An image that cannot be restored must not stop all others.
         if !isPartial { measuredAt = .now }
-        guard !isPartial || measuredAt + Self.takeoverTimeout < .now else { return false }
+        guard !isPartial || measuredAt + Self.restoreTimeout < .now else { return false }
         for (id, layer) in found where layer.info.residentCount > 0 {
             if let old = layers[id], old.info == layer.info {
                 found[id]?.complete = old.complete
@@ -393,7 +393,7 @@ final class Holder {
     }
 
     /// Notes the images for which nothing more can be done.
-    private func settle(_ actions: RetentionActions, plannedAt: ContinuousClock.Instant) {
+    private func noteFinishedImages(_ actions: RetentionActions, plannedAt: ContinuousClock.Instant) {
         var inventories: [NodeName: Inventory] = others.mapValues(\.inventory)
         inventories[peers.own.name] = inventory
         let census = RetentionCensus(inventories)
@@ -401,8 +401,8 @@ final class Holder {
         for (image, entry) in images.entries where entry.obstacle == nil {
             guard let changedAt = entry.changedAt else { continue }
             let pending: [WireID] = entry.offer.ids.filter(wanted.contains)
-            images.entries[image]?.isSettled = pending.isEmpty && census.status(ofAll: entry.offer.ids).isSettled
-            if changedAt + Self.settlingTime < plannedAt,
+            images.entries[image]?.hasAllCopies = pending.isEmpty && census.status(ofAll: entry.offer.ids).isSettled
+            if changedAt + Self.convergenceTime < plannedAt,
                 pending.allSatisfy({ exhaustedAt[$0].map { $0 > changedAt } == true })
             {
                 images.entries[image]?.changedAt = nil

@@ -2,7 +2,7 @@ import ChunkCore
 import Foundation
 import RetentionPlan
 
-/// What this node has told one holder, and what it has answered. A value.
+/// What this node has sent to one holder, and what it has answered. A value.
 struct HolderContact {
     /// Interval at which unchanged offers are repeated.
     static let renewal: Duration = .seconds(300)

@@ -32,7 +32,7 @@ struct ImageEntruster {
     func answer(_ page: RetentionRequest.Page, with stored: Digest, to peer: NodeName) async -> RetentionReply? {
         let holders: HolderSelection = peers.selection()
         guard holders.areCertified, holders.members.contains(where: { $0.name == peer }),
-            let image: EntrustedImage = await describe(stored), let bytes: [UInt8] = try? OCIJSON.encode(image),
+            let image: EntrustedImage = await description(of: stored), let bytes: [UInt8] = try? OCIJSON.encode(image),
             (0...bytes.count).contains(page.offset)
         else { return nil }
         return RetentionReply(entrusted: Data(bytes.dropFirst(page.offset).prefix(Self.pageSize)))
@@ -61,7 +61,7 @@ struct ImageEntruster {
     }
 
     /// An open private image. For a subset, it describes the whole image, with the layers that the subset has.
-    func describe(_ stored: Digest) async -> EntrustedImage? {
+    func description(of stored: Digest) async -> EntrustedImage? {
         guard opener.table.states[stored] != nil, opener.dependencies.cluster?.images.isPrivate(stored) == true,
             let keys: LayerKeys = opener.peers.copies?.keys,
             let manifest: ResolvedManifest = await toleratingAbsence(

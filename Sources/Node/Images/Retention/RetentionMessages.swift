@@ -145,7 +145,7 @@ package struct RetentionSummary: Sendable {
 }
 
 extension ImageTable {
-    /// The blobs of an image that have data. Empty until the image has been taken over.
+    /// The blobs of an image that have data. Empty until the image has been restored.
     func retainableBlobs(of image: Digest) -> [(key: BlobKey, layer: RetentionOffer.Layer)] {
         guard let state = states[image], !status(of: image).isRefused else { return [] }
         return zip(state.keys, state.info.blobs).filter { $1.chunkCount > 0 }.map { ($0, RetentionOffer.Layer($0, $1)) }

@@ -43,7 +43,7 @@ struct RetentionOpener {
             let isOwn: Bool = node == entruster.peers.own.name
             guard
                 let found = isOwn
-                    ? await entruster.describe(stored) : await entruster.fetch(offer.manifest, from: node),
+                    ? await entruster.description(of: stored) : await entruster.fetch(offer.manifest, from: node),
                 var manifest = tolerating(
                     "cannot use a peer's description of an image", { try found.resolved(as: image, for: requester) })
             else { continue }

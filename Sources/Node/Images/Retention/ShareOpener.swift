@@ -30,9 +30,9 @@ struct ShareOpener {
     private var loader: ManifestLoader { opener.resolver.loader }
 
     /// Gives the gate the layers that have an index. The caller protects them.
-    /// - Parameter settlesFor: whether a subset with these blobs is wanted, if other layers lack an index or a proof.
+    /// - Parameter acceptsSubset: whether a subset with these blobs is wanted, if other layers lack an index or a proof.
     /// - Returns: the image, or its subset.
-    func indexed(_ share: Share, settlesFor: ([BlobKey]) -> Bool) async throws -> Share {
+    func indexed(_ share: Share, acceptsSubset: ([BlobKey]) -> Bool) async throws -> Share {
         var manifest: ResolvedManifest = await opener.resolver.named(await loader.located(share.manifest))
         guard case .oci = manifest.content else { return Share(manifest: manifest, evidence: share.evidence) }
         // What is looked up for an image is also served to the peers that have its key.
@@ -50,7 +50,7 @@ struct ShareOpener {
             .union(manifest.missingLayers.map(\.diffID))
         if lacking.isEmpty { return Share(manifest: manifest, evidence: share.evidence) }
         let blobs: [BlobKey] = manifest.keys.filter { !lacking.contains($0.blob) }
-        guard !blobs.isEmpty, settlesFor(blobs) else { throw PullRequest.NotLazy() }
+        guard !blobs.isEmpty, acceptsSubset(blobs) else { throw PullRequest.NotLazy() }
         return Share(manifest: try await subset(of: manifest, with: blobs), evidence: share.evidence)
     }
 

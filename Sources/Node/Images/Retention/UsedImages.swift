@@ -9,7 +9,7 @@ import LinuxSystem
 import OCISpec
 import Prefetching
 
-/// Describes the images that this node uses, as offers to holders.
+/// Makes the offers to holders for the images that this node uses.
 @ImageActor
 final class UsedImages {
     private struct Use {
@@ -49,7 +49,7 @@ final class UsedImages {
     }
 
     func noteUse(of image: Digest) async {
-        let names: [String] = await describe(image)?.names ?? []
+        let names: [String] = await makeOffer(for: image)?.names ?? []
         uses[image]?.offer.add(names: names)
         uses[image]?.offer.lastUsed = UInt64(max(0, WallClock.seconds))
     }
@@ -66,7 +66,7 @@ final class UsedImages {
         unshared = unshared.filter { table.states[$0] != nil }
         for info in all where !table.retained.contains(info.manifest) && !unshared.contains(info.manifest) {
             let image: Digest = info.manifest
-            if uses[image] == nil, let offer = await describe(image) {
+            if uses[image] == nil, let offer = await makeOffer(for: image) {
                 uses[image] = Use(offer: offer, isMounted: info.mounted)
             }
             guard var use: Use = uses[image], let keys: [BlobKey] = table.states[image]?.keys, !keys.isEmpty else {
@@ -116,7 +116,7 @@ final class UsedImages {
     }
 
     /// Nil while the image is being opened, and if it is not shared.
-    private func describe(_ image: Digest) async -> RetentionOffer? {
+    private func makeOffer(for image: Digest) async -> RetentionOffer? {
         guard let origin: Reference = opener.table.states[image]?.repository,
             let record: CatalogueImage = await opener.recorder.attempt({ try await $0.image(image) }) ?? nil
         else { return nil }

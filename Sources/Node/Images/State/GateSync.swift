@@ -73,10 +73,10 @@ package final class GateSync {
             opener.pulls.awaitReports(if: images.contains(where: Self.isNeeded))
             // These may have to fetch, so nothing waits for them without a limit.
             for handle in await dependencies.fetchQueue.awaitedHandles() {
-                Task { await self.takeImage(withHandle: handle) }
+                Task { await self.restoreImage(withHandle: handle) }
             }
             let gone: [Digest] = await reconcile(images)
-            Task { await self.evictor.kept.tell() }
+            Task { await self.evictor.kept.sendToGate() }
             isSynced = true
             dependencies.logger.info(
                 "synchronized with chunkgate",
@@ -112,7 +112,7 @@ package final class GateSync {
     }
 
     /// Takes over an image with a blob that readers wait for, ahead of its turn. One image is enough to fetch the blob.
-    package func takeImage(withHandle handle: UInt32) async {
+    package func restoreImage(withHandle handle: UInt32) async {
         func isOpen(_ digest: Digest) -> Bool { table.status(of: digest).isListed && table.isMounted(digest) }
         guard let gate = dependencies.gate.current, gate.number == connection,
             let digest: Digest = table.states.images(withHandle: handle).first(where: isOpen),
@@ -236,10 +236,10 @@ package final class GateSync {
         do {
             let manifest = try await resolver.storedManifest(info.manifest, record)
             let blobs: [BlobParts] = isNeeded ? try await opener.kinds.of(manifest).blobs(isNew: false) : []
-            opener.describe(blobs, isMounted: true)
+            opener.registerBlobs(blobs, isMounted: true)
             try await opener.adopt(image, as: manifest, isServed: isNeeded)
             // An image with the same blobs may have been removed meanwhile.
-            opener.describe(blobs, isMounted: true)
+            opener.registerBlobs(blobs, isMounted: true)
             opener.noteOrigin(of: manifest)
             hydrator.start(info.manifest)
         } catch {
@@ -344,7 +344,7 @@ package final class GateSync {
 
     /// Finds out how to fetch a blob again after a reader missed a chunk of it. The blob was complete when this node
     /// got in step with the gate, so this was not looked up then. The disk has lost data since.
-    package func findDescription(of key: BlobKey) async {
+    package func reopenImages(with key: BlobKey) async {
         dependencies.fetchQueue.post(.describing(true))
         defer { dependencies.fetchQueue.post(.describing(false)) }
         // One image of each repository is enough.

@@ -8,7 +8,7 @@ import Logging
 import OCISpec
 import RegistryClient
 
-/// A running pull that takes over another image's snapshot.
+/// A running pull that reuses another image's snapshot.
 package struct ReusingPull: Sendable {
     package enum Verdict: Sendable { case proceed, wait, fail }
 
