@@ -55,11 +55,13 @@ package final class ControlServer: Sendable {
         let refused = ServerConnections(limit: max(1, limits.connections))
         let pulls: ServerConnections = ServerConnections(limit: limits.pulls)
         let volumes = ServerConnections(limit: limits.pulls, isPerAddress: true)
-        var flow = RequestFlowLimits(idle: limits.requestDeadline, stall: limits.requestDeadline)
-        flow.request = limits.requestDeadline
-        flow.takesBodies = true
+        var policy = ResponderPolicy(
+            maxConnections: limits.connections, maxBodyBytes: ControlCall.maxBodyBytes, idle: limits.requestDeadline,
+            stall: limits.requestDeadline)
+        policy.flow.request = limits.requestDeadline
+        let tooLarge = ControlError(.tooLarge, "request body over \(ControlCall.maxBodyBytes) bytes")
         let channel = try await Listener.bootstrap(group, onShortage: onShortage)
-            .childChannelInitializer { [flow] channel in
+            .childChannelInitializer { [policy] channel in
                 PeerCredentials.of(channel).flatMapThrowing { peer in
                     let refusal: ControlError? =
                         if !mayUse(peer) {
@@ -70,11 +72,13 @@ package final class ControlServer: Sendable {
                             nil
                         }
                     if refusal != nil, !refused.admit(channel) { throw ChannelError.eof }
-                    try RequestFlow.configure(channel, flow, refusal == nil ? served : refused)
-                    try channel.pipeline.syncOperations.addHandler(
-                        ControlHandler(service: service, limits: limits, refusal: refusal, logger: logger) {
-                            served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls, for: $1)
-                        })
+                    let dispatcher = ControlDispatcher(
+                        service: service, limits: limits, refusal: refusal, logger: logger, loop: channel.eventLoop,
+                        admitPull: { served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls, for: $1) })
+                    var policy = policy
+                    policy.oversizedBody = .refuse(ServerResponse(refusal ?? tooLarge))
+                    try HTTPServer.serve(
+                        channel, among: refusal == nil ? served : refused, policy: policy, dispatcher: dispatcher)
                 }
             }
             .bind(unixDomainSocketPath: path).get()

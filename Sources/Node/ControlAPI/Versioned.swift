@@ -11,9 +11,18 @@ package struct Versioned<Value: Encodable>: Encodable {
     }
 
     package func encode(to encoder: any Encoder) throws {
-        try Aliased(value, (value as? any HasAliases)?.aliases ?? [:]).encode(to: encoder)
+        try value.encode(to: encoder)
         var container = encoder.container(keyedBy: FieldName.self)
         try container.encode(ControlJSON.version, forKey: FieldName("apiVersion"))
         for (name, text) in more { try container.encode(text, forKey: FieldName(name)) }
     }
+}
+
+private struct FieldName: CodingKey {
+    let stringValue: String
+    var intValue: Int? { nil }
+
+    init(_ name: String) { stringValue = name }
+    init?(stringValue: String) { self.init(stringValue) }
+    init?(intValue: Int) { nil }
 }

@@ -1,6 +1,5 @@
 import HTTPServing
 import NIOCore
-import NIOHTTP1
 import Synchronization
 
 /// Serves `/metrics`, `/livez` and `/readyz` over plain HTTP/1.1 for a node's own scraper and kubelet.
@@ -20,7 +19,6 @@ package enum TelemetryServer {
 
     /// Connections at once: a few scrapers and probes.
     static let maxConnections = 64
-    private static let limits = RequestFlowLimits(idle: .seconds(30), stall: .seconds(10))
     /// Bytes that the kernel keeps for a client. 64 clients that read nothing hold 16 MiB (twice this value,
     /// socket(7)).
     private static let sendBuffer = 128 << 10
@@ -32,12 +30,11 @@ package enum TelemetryServer {
         onShortage: @escaping @Sendable () -> Void = {}, pages: [String: Page] = [:],
         readiness: @escaping @Sendable () -> Readiness
     ) async throws -> HTTPServer {
-        let page = MetricsPage(registry)
+        var policy = ResponderPolicy(maxConnections: maxConnections, idle: .seconds(30), stall: .seconds(10))
+        policy.sendBuffer = sendBuffer
         return try await HTTPServer.start(
-            host: host, port: port, group: group, maxConnections: maxConnections, limits: limits,
-            sendBuffer: sendBuffer,
-            onLoss: onLoss, onShortage: onShortage
-        ) { TelemetryHandler(page: page, pages: pages, readiness: readiness) }
+            host: host, port: port, group: group, policy: policy, onLoss: onLoss, onShortage: onShortage,
+            dispatcher: TelemetryPages(metrics: MetricsPage(registry), pages: pages, readiness: readiness))
     }
 }
 
@@ -60,75 +57,35 @@ private final class MetricsPage: Sendable {
     }
 }
 
-/// Answers one request after the other on one connection.
-private final class TelemetryHandler: ChannelInboundHandler {
-    typealias InboundIn = HTTPServerRequestPart
-    typealias OutboundOut = HTTPServerResponsePart
+/// Answers on the event loop, so that busy tasks cannot fail a probe.
+private struct TelemetryPages: RequestDispatcher {
+    let metrics: MetricsPage
+    let pages: [String: TelemetryServer.Page]
+    let readiness: @Sendable () -> TelemetryServer.Readiness
 
-    private let page: MetricsPage
-    private let pages: [String: TelemetryServer.Page]
-    private let readiness: @Sendable () -> TelemetryServer.Readiness
-    private var request: HTTPRequestHead?
-
-    init(
-        page: MetricsPage, pages: [String: TelemetryServer.Page],
-        readiness: @escaping @Sendable () -> TelemetryServer.Readiness
-    ) {
-        self.page = page
-        self.pages = pages
-        self.readiness = readiness
-    }
-
-    func channelRead(context: ChannelHandlerContext, data: NIOAny) {
-        switch unwrapInboundIn(data) {
-        case .head(let head): request = head
-        case .body: break
-        case .end:
-            guard let request else { return }
-            self.request = nil
-            answer(request, context: context)
-        }
-    }
-
-    func errorCaught(context: ChannelHandlerContext, error: any Error) { context.close(promise: nil) }
-
-    private func answer(_ request: HTTPRequestHead, context: ChannelHandlerContext) {
-        let (status, type, body) = reply(to: request)
-        var headers = HTTPHeaders([("content-type", type), ("content-length", String(body.readableBytes))])
-        if !request.isKeepAlive { headers.add(name: "connection", value: "close") }
-        let head = HTTPResponseHead(version: .http1_1, status: status, headers: headers)
-        context.write(wrapOutboundOut(.head(head)), promise: nil)
-        if request.method != .HEAD { context.write(wrapOutboundOut(.body(.byteBuffer(body))), promise: nil) }
-        let done = context.eventLoop.makePromise(of: Void.self)
-        let channel = context.channel
-        if !request.isKeepAlive { done.futureResult.whenComplete { _ in channel.close(promise: nil) } }
-        context.writeAndFlush(wrapOutboundOut(.end(nil)), promise: done)
-    }
-
-    private func reply(to request: HTTPRequestHead) -> (HTTPResponseStatus, type: String, body: ByteBuffer) {
-        if request.method == .GET || request.method == .HEAD, request.uri.split(separator: "?").first == "/metrics" {
-            return (.ok, MetricsRegistry.contentType, page.text)
-        }
-        let (status, text) = shortReply(to: request)
-        return (status, "text/plain; charset=utf-8", ByteBuffer(string: text))
-    }
-
-    private func shortReply(to request: HTTPRequestHead) -> (HTTPResponseStatus, String) {
-        guard request.method == .GET || request.method == .HEAD else {
-            return (.methodNotAllowed, "only GET and HEAD\n")
-        }
-        let path = request.uri.prefix { $0 != "?" }
-        if let (status, text) = pages[String(path)]?(request.uri[path.endIndex...].dropFirst()) {
-            return (HTTPResponseStatus(statusCode: status), text)
+    func dispatch(_ request: ServerRequest) -> DispatchedResponse {
+        guard request.method == "GET" || request.method == "HEAD" else { return plain(405, "only GET and HEAD\n") }
+        let path = request.target.prefix { $0 != "?" }
+        if let (status, text) = pages[String(path)]?(request.target[path.endIndex...].dropFirst()) {
+            return plain(status, text)
         }
         switch path {
-        case "/livez": return (.ok, "ok\n")
+        case "/metrics": return response(200, type: MetricsRegistry.contentType, .shared(metrics.text))
+        case "/livez": return plain(200, "ok\n")
         case "/readyz":
             switch readiness() {
-            case .ready: return (.ok, "ok\n")
-            case .notReady(let reason): return (.serviceUnavailable, "not ready: \(reason)\n")
+            case .ready: return plain(200, "ok\n")
+            case .notReady(let reason): return plain(503, "not ready: \(reason)\n")
             }
-        default: return (.notFound, "not found; there are /metrics, /livez and /readyz\n")
+        default: return plain(404, "not found; there are /metrics, /livez and /readyz\n")
         }
+    }
+
+    private func plain(_ status: Int, _ text: String) -> DispatchedResponse {
+        response(status, type: "text/plain; charset=utf-8", .bytes(Array(text.utf8)))
+    }
+
+    private func response(_ status: Int, type: String, _ body: ServerResponse.Body) -> DispatchedResponse {
+        .ready(ServerResponse(status, headers: [("content-type", type)], body: body))
     }
 }

@@ -15,21 +15,18 @@ package final class HTTPServer: Sendable {
         self.connections = connections
     }
 
-    /// Binds and serves until `stop`. `makeHandler` makes the handler that answers the requests of one connection. It,
-    /// `onLoss` and `onShortage` (no descriptors are left) are called on an event loop and must not block. `sendBuffer`:
-    /// bytes that the kernel keeps for a client. `prepare` adds handlers below HTTP, such as TLS, or throws to close the
-    /// connection.
+    /// Binds and serves until `stop`. `onLoss` and `onShortage` (no descriptors are left) are called on an event loop and
+    /// must not block. `prepare` adds handlers below HTTP, such as TLS, or throws to close the connection.
     /// - Throws: `IOError` of NIO with the errno of socket(2), bind(2) or listen(2).
     package static func start(
-        host: String, port: Int, group: any EventLoopGroup, maxConnections: Int, limits: RequestFlowLimits,
-        sendBuffer: Int? = nil, onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void,
-        onShortage: @escaping @Sendable () -> Void, prepare: (@Sendable (any Channel) throws -> Void)? = nil,
-        makeHandler: @escaping @Sendable () -> any ChannelHandler
+        host: String, port: Int, group: any EventLoopGroup, policy: ResponderPolicy,
+        onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void, onShortage: @escaping @Sendable () -> Void,
+        prepare: (@Sendable (any Channel) throws -> Void)? = nil, dispatcher: any RequestDispatcher
     ) async throws -> HTTPServer {
         let connections = ServerConnections(
-            limit: maxConnections, isPerAddress: !limits.displacesSlowClients, onLoss: onLoss)
-        var bootstrap = bootstrap(group, connections, limits, onShortage, prepare, makeHandler)
-        if let sendBuffer {
+            limit: policy.maxConnections, isPerAddress: !policy.flow.displacesSlowClients, onLoss: onLoss)
+        var bootstrap = bootstrap(group, connections, policy, onShortage, prepare, dispatcher)
+        if let sendBuffer = policy.sendBuffer {
             bootstrap = bootstrap.childChannelOption(ChannelOptions.socketOption(.so_sndbuf), value: .init(sendBuffer))
         }
         let channel = try await Listener.listen(bootstrap, host: host, port: port, group)
@@ -44,9 +41,8 @@ package final class HTTPServer: Sendable {
         respond: @escaping Respond
     ) async throws -> HTTPServer {
         try await start(
-            host: host, port: port, group: group, maxConnections: policy.maxConnections, limits: policy.flow,
-            onLoss: onLoss, onShortage: onShortage, prepare: prepare,
-            makeHandler: { ResponderHandler(policy, respond: respond) })
+            host: host, port: port, group: group, policy: policy, onLoss: onLoss, onShortage: onShortage,
+            prepare: prepare, dispatcher: TaskDispatcher(respond: respond))
     }
 
     /// Serves on a bound socket, such as a Unix socket, and takes ownership of the descriptor.
@@ -54,22 +50,29 @@ package final class HTTPServer: Sendable {
         socket: Int32, group: any EventLoopGroup, policy: ResponderPolicy, respond: @escaping Respond
     ) async throws -> HTTPServer {
         let connections = ServerConnections(limit: policy.maxConnections)
-        let bootstrap = bootstrap(
-            group, connections, policy.flow, {}, nil, { ResponderHandler(policy, respond: respond) })
+        let bootstrap = bootstrap(group, connections, policy, {}, nil, TaskDispatcher(respond: respond))
         return HTTPServer(channel: try await bootstrap.withBoundSocket(socket).get(), connections: connections)
     }
 
+    /// Serves one connection, which `connections` has admitted. Call it on the channel's event loop.
+    package static func serve(
+        _ channel: any Channel, among connections: ServerConnections, policy: ResponderPolicy,
+        dispatcher: any RequestDispatcher
+    ) throws {
+        try RequestFlow.configure(channel, policy.flow, connections)
+        try channel.pipeline.syncOperations.addHandler(ResponderHandler(policy, dispatcher))
+    }
+
     private static func bootstrap(
-        _ group: any EventLoopGroup, _ connections: ServerConnections, _ limits: RequestFlowLimits,
+        _ group: any EventLoopGroup, _ connections: ServerConnections, _ policy: ResponderPolicy,
         _ onShortage: @escaping @Sendable () -> Void, _ prepare: (@Sendable (any Channel) throws -> Void)?,
-        _ makeHandler: @escaping @Sendable () -> any ChannelHandler
+        _ dispatcher: any RequestDispatcher
     ) -> ServerBootstrap {
         Listener.bootstrap(group, onShortage: onShortage).childChannelInitializer { channel in
             channel.eventLoop.makeCompletedFuture {
                 guard connections.admit(channel) else { throw ChannelError.eof }
                 try prepare?(channel)
-                try RequestFlow.configure(channel, limits, connections)
-                try channel.pipeline.syncOperations.addHandler(makeHandler())
+                try serve(channel, among: connections, policy: policy, dispatcher: dispatcher)
             }
         }
     }
@@ -83,4 +86,10 @@ package final class HTTPServer: Sendable {
         try? await channel.close()
         await connections.closeAll()
     }
+}
+
+private struct TaskDispatcher: RequestDispatcher {
+    let respond: HTTPServer.Respond
+
+    func dispatch(_ request: ServerRequest) -> DispatchedResponse { .pending { await respond(request) } }
 }

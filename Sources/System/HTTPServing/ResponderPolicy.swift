@@ -16,6 +16,8 @@ package struct ResponderPolicy: Sendable {
     package let maxBodyBytes: Int
     package var flow: RequestFlowLimits
     package var oversizedBody: OversizedBody = .disconnect
+    /// Bytes that the kernel keeps for a client of a TCP port; nil for its default.
+    package var sendBuffer: Int?
     /// Added to every response.
     package var headers: [(name: String, value: String)] = []
     /// Whether a connection may carry more than one request.

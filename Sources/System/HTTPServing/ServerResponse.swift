@@ -30,8 +30,9 @@ package struct ServerRequest: Sendable {
 
 /// A body that is sent as its bytes come. One user at a time.
 package protocol StreamedBody: Sendable {
-    /// Returns the next bytes, and waits for them if need be. Nil when there will be none: the connection is closed, so
-    /// that the client sees a cut and not an end. Ends soon when its task is cancelled.
+    /// Returns the next bytes, and waits for them if need be. Nil when there will be none: if the body is then shorter
+    /// than its length, the connection is closed, so that the client sees a cut and not an end. Ends soon when its task
+    /// is cancelled.
     func next() async -> ByteBuffer?
 }
 
@@ -39,11 +40,15 @@ package protocol StreamedBody: Sendable {
 package struct ServerResponse: Sendable {
     package enum Body: Sendable {
         case bytes([UInt8])
-        case stream(any StreamedBody, length: UInt64)
+        /// Bytes that several responses share without a copy.
+        case shared(ByteBuffer)
+        /// Without a length, the body is sent in chunks.
+        case stream(any StreamedBody, length: UInt64?)
 
-        package var length: UInt64 {
+        package var length: UInt64? {
             switch self {
             case .bytes(let bytes): UInt64(bytes.count)
+            case .shared(let buffer): UInt64(buffer.readableBytes)
             case .stream(_, let length): length
             }
         }
@@ -54,6 +59,8 @@ package struct ServerResponse: Sendable {
     package var reason: String?
     package var headers: [(name: String, value: String)]
     package var body: Body
+    /// Whether the connection is closed after this response.
+    package var closesConnection: Bool = false
 
     package init(_ status: Int, headers: [(name: String, value: String)] = [], body: Body = .bytes([])) {
         self.status = status
@@ -66,4 +73,16 @@ package struct ServerResponse: Sendable {
 package protocol HTTPResponder: Sendable {
     /// Answers one request. The task is cancelled when the connection is gone, unless the policy says otherwise.
     func respond(to call: ServerRequest) async -> ServerResponse
+}
+
+/// Answers requests on the event loop, or passes them to a task. It must not block.
+package protocol RequestDispatcher: Sendable {
+    func dispatch(_ request: ServerRequest) -> DispatchedResponse
+}
+
+package enum DispatchedResponse: Sendable {
+    /// A response that needs no thread but the event loop. Its body must not be a stream.
+    case ready(ServerResponse)
+    /// A response that a task of its own prepares, as for `HTTPResponder`.
+    case pending(@Sendable () async -> ServerResponse)
 }
