@@ -109,8 +109,7 @@ test-kubernetes: ## test the chart on real clusters: every scenario, engine and 
 	@$(MAKE) --no-print-directory test-long JOBS='kubernetes-*'
 
 try-kernel: release ## read images under faults on six of Debian's kernels, or on KERNELS, in an emulator (30 minutes)
-	@previous=$(if $(PREVIOUS),$$(Tests/Chaos/previous "$(PREVIOUS)")); \
-		CHUNKD_PROGRAMS=$$PWD/.build/release scripts/try-kernel --kills $(KILLS) $${previous:+--previous "$$previous"} $(KERNELS)
+	@CHUNKD_PROGRAMS=$$PWD/.build/release scripts/try-kernel --kills $(KILLS) $(KERNELS)
 
 arm64: deps-arm64 ## cross-build programs for try-arm64, with Debian's Swift (root)
 	@scripts/cross-build $(PROGRAMS)

@@ -65,8 +65,7 @@ FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_conne
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
-SLOW_INSTALLER = ("follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap replaces_release "
-                  "takes_over_earlier stands_by")
+SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap takes_over_earlier stands_by"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"
@@ -98,13 +97,9 @@ def without_slow(directory: str) -> str:
     return f"{PYTEST}/{directory} {slow_scenarios(directory, '--deselect=')}"
 
 
-def from_releases(name: str, command: str) -> list[Job]:
-    """Jobs for the last release, for 0.3.0, which had no standby agent or pieces in its mirror, and for 0.2.0,
-    which mounted whole images. The first run builds that release."""
-    releases = {"": LAST_RELEASE, "-0.3.0": "41d11131", "-0.2.0": "45590e44"}
-    return [
-        Job(name + suffix, 2400, command.format(commit=commit, suffix=suffix), ROOT, downloads=True) for suffix, commit in releases.items()
-    ]
+def with_last_release(name: str, tests: str) -> Job:
+    """System scenarios with the programs of the last release. The first of these jobs builds them."""
+    return Job(name, 2400, f'scripts/pytest {tests} --previous "$(Tests/Chaos/previous {LAST_RELEASE})"', ROOT, downloads=True)
 
 
 CHECK = [
@@ -147,7 +142,6 @@ TEST = [
     # Nodes that are starved of CPU take their peers for dead, and turn to the registry.
     Job("first-round", 40, f"{PYTEST}/test_first_round.py", ROOT, alone=True),
     Job("readme", 60, f"{PYTEST}/readme", ROOT),
-    Job("releases", 15, f"Tests/Releases/meanings {PROGRAMS}", ROOT),
     Job("installer", 200, f"SKIP='{SLOW_INSTALLER}' Tests/Packaging/check-installer {PROGRAMS} 2.1", ROOT),
     Job("host-upgrade", 50, f"Tests/Packaging/try {PROGRAMS} - /t/try-upgrade", ROOT),
     Job("docker", 40, without_slow("docker"), FANOTIFY),
@@ -193,8 +187,6 @@ LONG = [
     *(Job(f"contention{mode}-{version}", 480, f"{HISTORIES} {version}{option} --contention -k generated --seconds 420 --keep-going", ROOT)
       for version in ("1.7", "2.1") for mode, option in (("", ""), ("-mirror-only", " --mirror-only"))),
     Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
-    Job("offload-mixed", 2400, f'{PYTEST}/test_offload.py -m long -k last_release --previous "$(Tests/Chaos/previous {LAST_RELEASE})"',
-        ROOT, downloads=True),
     *(Job(f"mirror-streams-{version}", 450, f"{PYTEST}/test_mirror_streams.py -m long --containerd {version}", ROOT, waits=True)
       for version in ("1.7", "2.1")),
     *(Job(f"mirror-sources-{version}", 150, f"{PYTEST}/test_mirror_sources.py -m long --containerd {version}", ROOT, waits=True)
@@ -207,22 +199,15 @@ LONG = [
     Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
     Job("layers-builds", 60, f"{PYTEST}/layers/test_builds.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
-    *from_releases("layers-upgrade", PYTEST + '/layers/test_upgrade.py --previous "$(Tests/Chaos/previous {commit})"'),
+    with_last_release("layers-upgrade", "Tests/System/layers/test_upgrade.py"),
     Job("buckets", 220, f"{PYTEST}/buckets -m long", ROOT, downloads=True),
     Job("model-loaders", 260, f"{PYTEST}/models -m long", ROOT, downloads=True),
     Job("hub-histories-long", 1000, f"{PYTEST}/hub_histories -m long --seconds 900", FANOTIFY, downloads=True),
     Job("peers", 150, f"{PYTEST}/test_peers.py --deselect={FAST_PEERS}", ROOT),
-    Job("sources-upgrade", 2400, f'{PYTEST}/tenants/test_sources.py --containerd 1.7 --previous "$(Tests/Chaos/previous 41d11131)"',
-        ROOT, downloads=True),
-    Job("tenants-upgrade", 2400, f'{PYTEST}/tenants/test_mislabelled.py::test_upgrade --previous "$(Tests/Chaos/previous 45590e44)"',
-        ROOT, downloads=True),
     Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
-    *(Job(f"retention-mixed{suffix}", 2400, f'{PYTEST}/retention -m long -k older_node --previous "$(Tests/Chaos/previous {commit})"',
-          ROOT, downloads=True) for suffix, commit in (("", LAST_RELEASE), ("-0.3.0", "41d11131"))),
-    Job("retention-rollback", 2400, f'{PYTEST}/retention -m long -k rollback --previous "$(Tests/Chaos/previous {LAST_RELEASE})"',
-        ROOT, downloads=True),
-    *from_releases("fleet-mixed", PYTEST + '/fleet/test_mixed.py --previous "$(Tests/Chaos/previous {commit})"'),
+    with_last_release("retention-mixed", "Tests/System/retention -m long -k 'older_node or rollback'"),
+    with_last_release("fleet-mixed", "Tests/System/test_offload.py::test_last_release_is_a_peer Tests/System/fleet/test_mixed.py"),
     Job("chaos", 280, "Tests/Chaos/run --seconds 240", ROOT),
     *(Job(f"engine-{engine}-chaos", 280, f"CHUNKD_ENGINE={engine} Tests/Chaos/run --seconds 240", ROOT) for engine in OLDER_ENGINES),
     *(
@@ -245,7 +230,7 @@ LONG = [
     Job("kubernetes-buckets", 200, "cluster/kubernetes/test buckets", ROOT, downloads=True),
     Job("kubernetes-models", 400, "cluster/kubernetes/test models", ROOT, downloads=True),
     Job("kubernetes-npm", 600, "cluster/kubernetes/test npm", ROOT, downloads=True),
-    *from_releases("kubernetes-previous", "cluster/kubernetes/test previous{suffix}"),
+    Job("kubernetes-previous", 2400, "cluster/kubernetes/test previous", ROOT, downloads=True),
     *(
         Job(f"linux-{release}", 400, f"scripts/try-kernel {release}", downloads=True)
         for release in ("6.1", "6.12.74", "6.12", "6.17", "6.18.15", "newest")

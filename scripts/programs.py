@@ -1,4 +1,4 @@
-"""What the built programs say about themselves. Used by scripts/generate and scripts/surface."""
+"""What the built programs say about themselves. Used by scripts/generate."""
 
 import functools
 import json

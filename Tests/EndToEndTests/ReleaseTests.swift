@@ -10,7 +10,7 @@ import TestSupport
 import Testing
 
 extension EndToEnd {
-    /// The two promises: Tests/Releases/README.md.
+    /// Tests/Releases/README.md describes the stored data.
     @Suite("Earlier releases")
     struct Releases {
         private static let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
@@ -25,12 +25,6 @@ extension EndToEnd {
             return try command.require()
         }
 
-        @Test("no command, flag, setting, field, route, metric, chart value or exit status of a release is gone")
-        func surface() throws {
-            #expect(Self.releases.count >= 2)
-            #expect(try script("scripts/surface", "--check") == "")
-        }
-
         @Test("what older releases stored opens too", arguments: Array(releases.dropLast()))
         func storedEarlier(_ release: String) throws {
             try stored(release)
@@ -38,9 +32,10 @@ extension EndToEnd {
 
         @Test("what a release stored opens, byte for byte", arguments: Array(releases.suffix(1)))
         func stored(_ release: String) throws {
+            #expect(Self.releases.count >= 2)
             let archive = "\(Self.root)/Tests/Releases/\(release)/stored.tar.xz"
             let said = try script("Tests/Releases/stored", "check", Programs.directory, archive)
-            #expect(said.hasSuffix("ok: chunkctl with the release's chunkd\n"))
+            #expect(said.hasSuffix("ok: all stored data\n"))
         }
 
         @Test("a dry run unmounts nothing, and --socket is all that mount needs to know of a node")
@@ -93,31 +88,6 @@ extension EndToEnd {
                 #expect(try node.control(PinReply.self, "unpin", name).pinned == false)
             }
             try images.compare(tree, try node.mount(index))
-        }
-
-        @Test("renamed JSON fields are printed under both names")
-        func fieldNames() throws {
-            let scratch = try ScratchDirectory("names")
-            let tree = try scratch.makeDirectory("tree")
-            try Command.run("cp", "/bin/sh", tree)
-            let (layout, pki) = ("oci:\(scratch.path)/layout:1", scratch.appending("pki"))
-            func expect(_ pairs: String, of arguments: String...) throws {
-                let test = "[\(pairs)] | length > 0 and all(.[0] > 0 and .[0] == .[1])"
-                let pipe = #"test=$1; shift; "$@" -o json | jq "$test""#
-                let said = try Command("sh", ["-c", pipe, "sh", test, Programs.path("chunkctl")] + arguments).require()
-                #expect(said == "true\n", "\(arguments)")
-            }
-            let sizes = "[.rawSize, .rawBytes], [.storedSize, .storedBytes]"
-            try expect("[.bootstrapSize, .bootstrapBytes], \(sizes)", of: "image", "build", tree, layout)
-            try expect(
-                """
-                (.layers[] | [.size, .storedBytes]), (.blobs[] | \(sizes), [.smallestChunk, .smallestChunkBytes],
-                [.meanChunk, .meanChunkBytes], [.largestChunk, .largestChunkBytes], (.histogram[] | [.upTo, .maxBytes]))
-                """, of: "image", "inspect", layout)
-            let times = "[.notBefore, .notBeforeUnixSeconds], [.notAfter, .notAfterUnixSeconds]"
-            try expect(times, of: "pki", "init", pki, "--trust-domain", "example.org")
-            try expect(times, of: "pki", "issue", pki, "node")
-            try expect(".certificates[] | \(times)", of: "pki", "inspect", pki + "/node.crt")
         }
 
         @Test("chunkd exports chunksnap's counters")

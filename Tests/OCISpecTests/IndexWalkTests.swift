@@ -35,6 +35,23 @@ struct IndexWalkTests {
         }
     }
 
+    @Test func anEntryThatRequiresFeaturesIsNotSelected() throws {
+        var entries = [try entry(1, nil), try entry(2, nil), try entry(3, nil)]
+        for (position, features) in [#"["erofs"]"#, "[]", "null"].enumerated() {
+            let text = #"{"architecture":"amd64","os":"linux","os.features":\#(features)}"#
+            entries[position].platform = try OCIJSON.decode(Platform.self, from: Array(text.utf8))
+        }
+        // The features survive encoding.
+        let index = try OCIJSON.decode(ImageIndex.self, from: try OCIJSON.encode(ImageIndex(manifests: entries)))
+        let wanted = try Platform("linux/amd64")
+        #expect(try index.select(wanted).size == 2)
+        for platforms in [wanted.runnable, nil] {
+            var walk = IndexWalk(index, for: platforms)
+            #expect(try rest(&walk) == [2, 3])
+            #expect(walk.failure.message.hasSuffix("offers 'linux(+erofs)/amd64'"))
+        }
+    }
+
     @Test func aNestedIndexIsSearchedBeforeLaterEntries() throws {
         var walk: IndexWalk = IndexWalk(
             ImageIndex(manifests: [try entry(1, nil, MediaTypes.ociIndex), try entry(2, nil)]),

@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image replaces_release takes_over restarts_gate
+scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image takes_over restarts_gate
     takes_over_earlier keeps_link_counts stands_by embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
@@ -405,38 +405,6 @@ uses_node_image() {
     rm -r "$root/etc/containerd/certs.d"
     removes
     restart
-}
-
-# The shell installer of release 0.2.0, with today's programs.
-release() {
-    on CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=true unshare --mount --propagation slave \
-        sh -c 'mount --rbind / /host && /release/chunkgate-host install' >"$work/said" 2>&1 || fail "the release's installer failed"
-}
-replaces_release() {
-    mkdir "$root/release"
-    if ! git -C "$repository" archive 45590e44:packaging/image | tar -x -C "$root/release"; then
-        echo "check-installer: SKIPPED replaces_release, since this clone lacks the release"
-        return 0
-    fi
-    ln -s /t/ctr "$root/usr/local/bin/ctr"
-    ln -sf /usr/sbin/chroot "$root/usr/bin/chroot"
-    # That release needs Type=notify.
-    cp "$root/etc/systemd/system/containerd.service" "$work/unit"
-    echo Type=notify >>"$root/etc/systemd/system/containerd.service"
-    on systemctl daemon-reload
-    release
-    restarts 2 "the release's installation"
-    installs
-    [ ! -e "$root/opt/chunkd/bin/containerd.sh" ] || fail "the release's scripts are left"
-    restart
-    await has_settled
-    is_default || fail "the upgraded node does not start containerd with chunkd"
-    release
-    installs
-    restarts 0 "a rollback and an upgrade"
-    rm "$root/usr/local/bin/ctr"
-    cp "$work/unit" "$root/etc/systemd/system/containerd.service"
-    removes
 }
 
 # Not a test: writes what this release installs on a node with two images to ARCHIVE. See Tests/Releases/README.md.

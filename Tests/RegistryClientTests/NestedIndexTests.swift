@@ -18,10 +18,13 @@ extension RealRegistryTests {
             return Descriptor(mediaType: type, digest: digest, size: UInt64(bytes.count))
         }
         var images: [Descriptor] = []
-        for (architecture, type) in [
-            ("amd64", MediaTypes.ociEmpty), ("arm64", MediaTypes.ociConfig), ("amd64", MediaTypes.ociConfig),
+        let (amd64, arm64) = (try Platform("linux/amd64"), try Platform("linux/arm64"))
+        let erofs = Platform(os: "linux", architecture: "amd64", features: ["erofs"])
+        for (platform, type) in [
+            (amd64, MediaTypes.ociEmpty), (arm64, MediaTypes.ociConfig), (erofs, MediaTypes.ociConfig),
+            (amd64, MediaTypes.ociConfig),
         ] {
-            let bytes: [UInt8] = try OCIJSON.encode(Platform(os: "linux", architecture: architecture))
+            let bytes: [UInt8] = try OCIJSON.encode(platform)
             let config: Descriptor = Descriptor(mediaType: type, digest: SHA256.hash(bytes), size: UInt64(bytes.count))
             _ = try await client.push(.bytes(bytes), digest: config.digest, to: reference)
             images.append(try await push(Manifest(config: config, layers: []), MediaTypes.ociManifest))
@@ -33,7 +36,7 @@ extension RealRegistryTests {
             try await client.image(in: index, of: reference, platform: try Platform(platform)).descriptor.digest
         }
         #expect(try await found("linux/arm64") == images[1].digest)
-        #expect(try await found("linux/amd64") == images[2].digest)
+        #expect(try await found("linux/amd64") == images[3].digest)
         let error = await #expect(throws: RegistryError.self) { try await found("linux/s390x") }
         #expect(error?.code == .noMatchingPlatform)
     }

@@ -91,12 +91,6 @@ def history_numbers(options, first, default_count):
     return itertools.takewhile(lambda _: time.monotonic() < end, itertools.islice(itertools.count(first), count))
 
 
-def first_programs(request):
-    """For a module's fixture: those of --previous if one of the module's tests is going to upgrade them."""
-    is_upgraded = any(item.module is request.module and "previous" in item.fixturenames for item in request.session.items)
-    return request.config.option.previous if is_upgraded else rig.PROGRAMS
-
-
 def arrange(items, package, modules, key=lambda item: ()):
     """Sorts the tests of a package by `key`, and then by these names of modules. Other modules come last."""
     def position(item):

@@ -157,7 +157,6 @@ def test_lazy_nodes_are_peers(fleet, registry):
     assert "compressed pieces" in routes[0]["why"], routes
 
 
-@pytest.mark.long
 def test_last_release_is_a_peer(fleet, registry, previous):
     old, new = fleet.add(previous, mirror_only=True), fleet.add(mirror_only=True)
     for repository, giver, taker in (("to-new", old, new), ("private/to-old", new, old)):
@@ -165,7 +164,7 @@ def test_last_release_is_a_peer(fleet, registry, previous):
         giver.containerd.pull(first)
         assert copies(registry, second, taker) < 0.05, repository
     assert copies(registry, registry.push("together:1", [layer(24)]), old, new) < 1.2
-    # Without a sample, the last release requests the pieces of the whole image.
+    # A registry without ranges gives no sample of the layer.
     image = registry.push("no-ranges:1", [layer(10)])
     new.containerd.pull(image)
     before = old.metric('chunkd_mirror_bytes_total{source="peer"}')

@@ -7,7 +7,7 @@ package struct IndexWalk: Sendable {
     /// Limit of nested indexes and entries without a platform that are downloaded for one search.
     package static let maxLookups: Int = 32
 
-    /// The best first; nil for all images for Linux.
+    /// The best first; nil for all images for Linux that need no `os.features`.
     private let platforms: [Platform]?
     /// The next entry is the last.
     private var pending: [Descriptor] = []
@@ -45,7 +45,7 @@ package struct IndexWalk: Sendable {
     /// Whether an image for this platform is wanted.
     package mutating func accepts(_ platform: Platform) -> Bool {
         // Attestations have the platform unknown/unknown.
-        if platforms?.contains(platform) ?? (platform.os == "linux") { return true }
+        if platforms?.contains(platform) ?? (platform.os == "linux" && platform.features == nil) { return true }
         if offered.count < 16, !offered.contains(platform) { offered.append(platform) }
         return false
     }

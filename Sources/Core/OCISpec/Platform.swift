@@ -8,12 +8,19 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
     package let architecture: String
     /// CPU variant such as `v7`; nil when there is none or it is the architecture's default.
     package let variant: String?
+    /// What an image needs beyond its platform (`os.features`), such as `erofs`; nil when there is nothing. chunkd
+    /// supports no feature, so it selects no such image. containerd does the same from 2.3 on.
+    package let features: [String]?
 
-    private enum CodingKeys: String, CodingKey { case os, architecture, variant }
+    private enum CodingKeys: String, CodingKey {
+        case os, architecture, variant
+        case features = "os.features"
+    }
 
     /// Names are put in Go's form: `x86_64` → `amd64`, `aarch64` → `arm64`, `arm64/v8` → `arm64`, `arm` → `arm/v7`.
-    package init(os: String, architecture: String, variant: String? = nil) {
+    package init(os: String, architecture: String, variant: String? = nil, features: [String] = []) {
         self.os = os
+        self.features = features.isEmpty ? nil : features
         var variant = variant?.isEmpty == true ? nil : variant
         switch architecture {
         case "x86_64", "x86-64": self.architecture = "amd64"
@@ -53,7 +60,8 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
             // An incomplete platform matches nothing, and must not spoil the other entries of its index.
             os: try container.decodeIfPresent(String.self, forKey: .os) ?? "",
             architecture: try container.decodeIfPresent(String.self, forKey: .architecture) ?? "",
-            variant: try container.decodeIfPresent(String.self, forKey: .variant))
+            variant: try container.decodeIfPresent(String.self, forKey: .variant),
+            features: try container.decodeIfPresent([String].self, forKey: .features) ?? [])
     }
 
     /// The platform that this program was built for.
@@ -67,10 +75,14 @@ package struct Platform: Hashable, Sendable, Codable, CustomStringConvertible {
         #endif
     }
 
-    package var description: String { os + "/" + architecture + (variant.map { "/" + $0 } ?? "") }
+    /// In containerd's notation: `linux/arm/v7`, or `linux(+erofs)/amd64`.
+    package var description: String {
+        let options = features.map { "(+\($0.joined(separator: "+")))" } ?? ""
+        return "\(os)\(options)/\(architecture)" + (variant.map { "/" + $0 } ?? "")
+    }
 
-    /// Whether an image for `self` is meant for a node that asks for `wanted`: operating system, architecture and
-    /// variant are equal after normalisation. Lower `arm` variants also run on higher ones, see `ImageIndex.select`.
+    /// Whether an image for `self` is meant for a node that asks for `wanted`: all fields are equal after
+    /// normalisation. Lower `arm` variants also run on higher ones, see `ImageIndex.select`.
     package func matches(_ wanted: Platform) -> Bool { self == wanted }
 
     /// `compatible`, then the 32-bit platforms whose images containerd pulls when an index has nothing better.

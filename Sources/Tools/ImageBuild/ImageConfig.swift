@@ -32,7 +32,9 @@ struct ImageConfig: Equatable, Sendable {
     /// The platform it names; nil when it names none.
     var platform: Platform? {
         guard let os = document["os"]?.string, let architecture = document["architecture"]?.string else { return nil }
-        return Platform(os: os, architecture: architecture, variant: document["variant"]?.string)
+        var features: [String] = []
+        if case .array(let listed)? = document["os.features"] { features = listed.compactMap(\.string) }
+        return Platform(os: os, architecture: architecture, variant: document["variant"]?.string, features: features)
     }
 
     var created: String? { document["created"]?.string }

@@ -9,13 +9,8 @@ from rig.fleet import Fleet
 from .scene import MEBIBYTE, Scene, equal
 
 
-def is_0_2(programs):
-    return " 0.2." in rig.run(f"{programs}/chunkd", "--version")
-
-
 def check_both_directions(scene, old, new):
-    # Release 0.2.0 knows private images only by their manifests.
-    for repository in ("app",) if is_0_2(old.programs) else ("app", "private/app"):
+    for repository in ("app", "private/app"):
         for first, second in ((old, new), (new, old)):
             image = scene.image(repository, scene.layer(6 * MEBIBYTE), scene.layer())
             scene.run(first, image)
@@ -26,15 +21,13 @@ def check_both_directions(scene, old, new):
             scene.check_not_downloaded(*image.layers)
 
 
-def check_at_once(scene, previous):
-    # Release 0.2.0 divides a download only with its own kind.
-    groups = 2 if is_0_2(previous) else 1
+def check_at_once(scene):
     for repository in ("app", "private/app"):
         layer = scene.layer(48 * MEBIBYTE)
         image = scene.image(repository, layer)
         with concurrent.futures.ThreadPoolExecutor(len(scene.nodes)) as pool:
             list(pool.map(lambda node, image=image: scene.run(node, image), scene.nodes))
-        assert (copies := scene.registry.sent[layer.digest] / len(layer.blob)) < groups + 0.5, f"{copies:.2f} copies"
+        assert (copies := scene.registry.sent[layer.digest] / len(layer.blob)) < 1.5, f"{copies:.2f} copies"
 
 
 def check_upgraded_holder(scene, old, new):
@@ -59,5 +52,5 @@ def test_mixed_cluster(shared, disk, registries, previous, indexer):
         scene, old, new = Scene(fleet), fleet.add(previous), fleet.add()
         fleet.add()
         check_both_directions(scene, old, new)
-        check_at_once(scene, previous)
+        check_at_once(scene)
         check_upgraded_holder(scene, old, new)

@@ -118,7 +118,7 @@ def test_index_of_another_build(pools):
 
 
 def test_rollback_and_upgrade(pools, previous):
-    """The release of --previous has no markers, and the upgrade from it finds both markers and lists."""
+    """A retained private image stays withheld across a rollback and the next upgrade."""
     with MemoryRegistry(OpenHandler) as mirror:
         pools.fleet.mirrors[pools.registry] = mirror
         holder, image, documents = retained(pools, "oci")

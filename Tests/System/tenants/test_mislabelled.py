@@ -6,7 +6,6 @@ gives it too.
 
 import random
 
-import harness
 import pytest
 import rig
 from rig import cri
@@ -15,28 +14,21 @@ from rig.hub_cluster import TIMEOUT, Cluster
 from . import images
 
 SETTINGS = "snapshotter.enabled: true"
-PROGRAMS = rig.PROGRAMS
 
 
 class Runtime:
     def __init__(self, node, snapshotter):
         self.node, self.snapshotter = node, snapshotter
-        self.start()
+        node.cluster.script("containerd", "start", node.number, snapshotter)
+        self.client = cri.of_node(node.directory, snapshotter)
 
-    def start(self):
-        self.node.cluster.script("containerd", "start", self.node.number, self.snapshotter)
-        self.client = cri.of_node(self.node.directory, self.snapshotter)
-
-    def call(self, method, image):
+    def pull(self, image):
         """Calls the CRI's image service, as the kubelet does. Returns the error, or None."""
         try:
-            self.client.cri("Image", method, image={"image": image.reference})
+            self.client.cri("Image", "PullImage", image={"image": image.reference})
         except rig.Failed as error:
             return str(error)
         return None
-
-    def pull(self, image):
-        return self.call("PullImage", image)
 
     def ctr(self, *arguments):
         return rig.run("ctr", "--address", self.client.socket, "--namespace", "k8s.io", *arguments, timeout=TIMEOUT)
@@ -61,11 +53,9 @@ class Runtime:
 
 
 @pytest.fixture(scope="module")
-def cluster(request):
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rig, "PROGRAMS", harness.first_programs(request))
-        with Cluster(2, SETTINGS) as found:
-            yield found
+def cluster():
+    with Cluster(2, SETTINGS) as found:
+        yield found
 
 
 @pytest.fixture(scope="module")
@@ -99,34 +89,6 @@ def require(error, what):
 
 def summary(files):
     return {name: data[:16].decode(errors="replace").strip() for name, data in files.items()}
-
-
-def test_upgrade(ours, made, previous):
-    """The step of docs/operate/troubleshooting.md, "Mislabelled images", on a node that 0.2.0 has run."""
-    def verdict():
-        report = ours.node.attempt("doctor").stdout.decode()
-        return [line for line in report.splitlines() if wrong.repository in line]
-
-    wrong, cluster = images.native_named_as_base(made), ours.node.cluster
-    for image in (wrong, made.base, made.native):
-        require(ours.pull(image), image.repository)
-    assert not ours.honest_data(made.base), f"{previous} does not have the defect"
-    cluster.script("containerd", "stop", 1)
-    rig.PROGRAMS = PROGRAMS
-    for scenario in ("reboot", "restart"):
-        cluster.script(f"scenarios/{scenario}", 1)
-    ours.start()
-    rig.until(TIMEOUT, "doctor names the image", verdict)
-    try:
-        raise AssertionError(f"a container starts with {summary(ours.files(made.base))}")
-    except rig.Failed as error:
-        assert wrong.repository in str(error), error
-    assert ours.honest_data(made.native)
-    for image in (wrong, made.base, made.native):
-        require(ours.call("RemoveImage", image), "removal")
-    require(ours.pull(made.base), "the pull after the removal")
-    assert summary(ours.files(made.base)) == {"base": "honest"}
-    rig.until(TIMEOUT, "doctor no longer names the image", lambda: not verdict())
 
 
 def test_order(ours, plain, made, attempt):

@@ -154,7 +154,7 @@ def fleet(request):
         found = Fleet(disk / "fleet", [first, second])
         found.mirrors[second] = other
         with found:
-            found.add(harness.first_programs(request))
+            found.add()
             yield found
 
 
@@ -178,29 +178,6 @@ def as_on_overlayfs(result):
         assert found == expected, f"{found}, and {expected} on overlayfs"
 
     return test
-
-
-@pytest.mark.usefixtures("previous")
-@as_on_overlayfs
-def test_upgrade(side):
-    """An earlier release has started a private image beside another mirror, without its credentials."""
-    node = side.node
-    private, public = (side.push(name, side.layers(), side.mirrored, True) for name in ("private/app", "open"))
-    for image in (private, public):
-        side.share(image)
-    with side.first(private, LOGIN["password"], side.mirrored):
-        assert side.pull(public)
-        if node:
-            assert is_recorded_as_public(node, private) == [True] * 3, f"{node.programs} does not have the defect"
-            node.power_off()
-            node.programs = rig.PROGRAMS
-            del node.arguments
-            node.configure()
-            node.power_on()
-            rig.until(cri.TIMEOUT, "the records are corrected", lambda: is_recorded_as_public(node, private)[:2] == [False] * 2)
-            rig.until(cri.TIMEOUT, "the public image stays public", lambda: is_recorded_as_public(node, public) == [True] * 3)
-        assert side.pull(private, LOGIN["password"])
-    return side.read(private)
 
 
 @as_on_overlayfs

@@ -1,1 +1,0 @@
-../Chart/helm.py
