@@ -49,19 +49,9 @@ VERSION: Json = {"const": "chunkd/v1"}
 BODY = re.compile(r"(?:ChunkCore|ControlAPI)\.\w+(Request|Reply)")
 
 
-def alias_names(plan: Path) -> dict[str, list[str]]:
-    """The keys of each type's `aliases`."""
-    return {
-        each["typeName"]: [entry["key"]["value"] for entry in found["value"]]
-        for each in swift_types.extract(plan, "ControlTool", ["HasAliases"], with_bodies="FieldAliases.swift")
-        for found in each["properties"] if found["label"] == "aliases"
-    }
-
-
 class Schema:
     def __init__(self, plan: Path) -> None:
         self.structs, self.enums = swift_types.encodable(plan, MODULES)
-        self.aliases = alias_names(plan)
         self.definitions: dict[str, Json] = {}
 
     def value(self, full: str) -> Json:
@@ -114,13 +104,6 @@ class Schema:
             properties[field.key] = value
             if swift_types.generic(field.type)[0] != "Swift.Optional":
                 required.append(field.key)
-        keys = {field.name: field.key or "" for field in self.structs[full]}
-        for alias in self.aliases.get(full, []):
-            # An alias with the name of a field only replaces it, to give nested objects their aliases.
-            if alias not in properties:
-                description = f"The same as `{keys[alias]}`, under its name in 0.1.0."
-                properties[alias] = {**properties[keys[alias]], "description": description}
-                required.append(alias)
         return {"type": "object", "properties": properties, "required": required}
 
     def answer(self, command: str, name: str) -> Json:

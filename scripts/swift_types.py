@@ -34,21 +34,16 @@ def build_plan() -> Path | None:
     return next((plan for plan in plans if plan.exists()), None)
 
 
-def extract(plan: Path, module: str, protocols: list[str], with_bodies: str | None = None) -> list[Json]:
-    """The types of a module that conform to one of the protocols.
-
-    Function bodies are skipped. `with_bodies` names one file to check in full instead, which also yields the literals
-    that its computed properties return.
-    """
+def extract(plan: Path, module: str, protocols: list[str]) -> list[Json]:
+    """The types of a module that conform to one of the protocols. Function bodies are skipped."""
     command = next(each for each in json.loads(plan.read_text())["swiftCommands"].values() if each["moduleName"] == module)
     built: list[str] = command["otherArguments"]
     arguments = [word for pair in zip(built, built[1:], strict=False) if pair[0] in BUILD_OPTIONS for word in pair]
-    for source in sorted(programs.ROOT.glob(f"Sources/*/{module}/**/*.swift")):
-        arguments += ["-primary-file", str(source)] if source.name == with_bodies else [str(source)]
+    arguments += map(str, sorted(programs.ROOT.glob(f"Sources/*/{module}/**/*.swift")))
     with tempfile.TemporaryDirectory() as directory:
         wanted, found = Path(directory, "protocols.json"), Path(directory, "types.json")
         wanted.write_text(json.dumps(protocols))
-        mode = ["-typecheck"] if with_bodies else ["-emit-module", "-o", f"{directory}/module", "-experimental-skip-all-function-bodies"]
+        mode = ["-emit-module", "-o", f"{directory}/module", "-experimental-skip-all-function-bodies"]
         result = subprocess.run(
             [command["executable"], "-frontend", *mode, "-parse-as-library", "-module-name", module, "-I", command["importPath"],
              "-const-gather-protocols-file", wanted, "-emit-const-values-path", found, *arguments],

@@ -1,5 +1,6 @@
 import ChunkCore
 import Foundation
+import TestSupport
 import Testing
 
 @Suite struct ChunkctlUsageTests {
@@ -39,6 +40,18 @@ import Testing
         #expect(run.errors.contains("CHUNKD_FETCH_PARALLEL: fetch.parallel: expected an integer"), "\(run.errors)")
         let missing = try await ChunkctlRun.run("stat", "--config", "/nonexistent.yaml")
         #expect(missing.status == 2 && missing.errors.contains("/nonexistent.yaml"))
+    }
+
+    @Test func doctorReportsWarningsOfTheConfiguration() async throws {
+        let files: TemporaryDirectory = try TemporaryDirectory()
+        let run: ChunkctlRun = try await ChunkctlRun.run(
+            "doctor", "-o", "json",
+            environment: [
+                "CHUNKD_CLUSTER_UNSHARED": "r.example/app:1", "CHUNKD_RUN_DIR": files.path,
+                "CHUNKD_STATE_DIR": files.path,
+            ])
+        let checks: [[String: String]] = try #require(try run.json()["checks"] as? [[String: String]])
+        #expect(checks.first { $0["name"] == "configuration" }?["found"]?.hasSuffix("write r.example/app") == true)
     }
 
     @Test func settingsOfAnImageAreCheckedBeforeItIsBuilt() async throws {

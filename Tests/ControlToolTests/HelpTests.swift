@@ -1,4 +1,3 @@
-import ControlTool
 import Foundation
 import Testing
 
@@ -24,60 +23,30 @@ import Testing
         #expect(commands.count > 35)
         for (path, discussion) in commands {
             let help = try await ChunkctlRun.run(path + ["--help"])
-            #expect(help.status == 0 && help.output.split(separator: "\n").filter { $0.count > 80 } == [], "\(path)")
-            // As a shell reads them.
-            let joined = help.output.replacing(" \\\n    ", with: " ").split(separator: "\n")
+            // ArgumentParser does not wrap the usage line.
+            let lines = help.output.split(separator: "\n").filter { !$0.hasPrefix("USAGE: ") }
+            #expect(help.status == 0 && lines.filter { $0.count > 80 } == [], "\(path)")
             let examples = discussion.split(separator: "\n").filter { $0.hasPrefix("  ") }
-            #expect(!examples.isEmpty && examples.filter { !joined.contains($0) } == [], "\(path)")
+            #expect(!examples.isEmpty && examples.filter { !lines.contains($0) } == [], "\(path)")
         }
     }
 
-    @Test func wrongUsageFits80ColumnsToo() async throws {
-        let run = try await ChunkctlRun.run("limits", "--nonsense")
-        #expect(run.status == 2 && run.errors.contains("\n       [--"), "\(run.errors)")
-        #expect(run.errors.split(separator: "\n").filter { $0.count > 80 } == [])
+    @Test(arguments: ["gate-options", "snapshot-options", "mirror derive", "layers report", "docker plugin"])
+    func commandsForUnitsAreNotListed(command: String) async throws {
+        let words = command.split(separator: " ").map(String.init)
+        let list = try await ChunkctlRun.run(words.dropLast() + ["--help"]).output
+        #expect(list.contains("SUBCOMMANDS:") && !list.contains("\n  \(words[words.count - 1]) "), "\(list)")
+        #expect(try await ChunkctlRun.run(words + ["--help"]).output.contains("USAGE: chunkctl \(command) "))
     }
 
-    @Test func paragraphsAreFilledAndExamplesCanBeCopied() {
-        let word = String(repeating: "w", count: 30)
-        let text = HelpLayout.fit(
-            """
-            OVERVIEW: Do it.
-
-            EXAMPLES:
-              do it   # as it stands
-              do \(word) \(word) | jq '.all the \(word)'
-
-            \(word) \(word)
-            and \(word) another.
-
-            USAGE: do [--option <\(word)>] [--other <\(word)>] <it>
-
-            OPTIONS:
-              --option <value>        \(word) \(word)
-
-            """)
-        #expect(
-            text == """
-                OVERVIEW: Do it.
-
-                EXAMPLES:
-                  do it   # as it stands
-                  do \(word) \(word) | jq \\
-                    '.all the \(word)'
-
-                \(word) \(word) and
-                \(word) another.
-
-                USAGE: do [--option <\(word)>]
-                       [--other <\(word)>] <it>
-
-                OPTIONS:
-                  --option <value>        \(word)
-                                          \(word)
-
-                """)
-        let script = "#compdef x\n" + String(repeating: "word ", count: 20)
-        #expect(HelpLayout.fit(script) == script)
+    @Test(arguments: [
+        ("top --once", "chunkctl top | cat"), ("drain --hydrate", "by default"),
+        ("image build /tmp oci:/x --level 9", "level 3"), ("image build --level=9 /tmp oci:/x", "level 3"),
+        ("doctor --serve-node /host", "chunkctl serve-node"),
+    ])
+    func aRemovedFlagSaysWhatToDo(command: String, advice: String) async throws {
+        let run = try await ChunkctlRun.run(command.split(separator: " ").map(String.init))
+        #expect(run.status == 2 && run.errors.contains("has been removed: "), "\(run.errors)")
+        #expect(run.errors.contains(advice), "\(run.errors)")
     }
 }

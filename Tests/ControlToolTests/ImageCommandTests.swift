@@ -67,8 +67,6 @@ struct ImageCommandTests {
         let work = try Work()
         for (arguments, text) in [
             (["tree", "oci:/x"], "a source is a directory"), (["/tmp", "nowhere"], "an image is named by oci:"),
-            (["/tmp", "oci:/x", "--level", "3", "--compression", "raw"], "--level requires"),
-            (["/tmp", "oci:/x", "--level", "99"], "expected 1 to 19"),
             (["/tmp", "oci:/x", "--platform", "linux"], "expected OS/ARCH"),
         ] {
             let all = ["image", "build"] + arguments

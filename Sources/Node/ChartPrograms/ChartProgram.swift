@@ -11,7 +11,6 @@ package enum ChartProgram: String, CaseIterable, Sendable {
     case testRegistry = "test-registry"
     case certificate = "node-certificate"
     case labels = "node-labels"
-    case zone = "node-zone"
 
     /// Runs the program that the first argument names. Never returns.
     package static func start(_ arguments: [String]) -> Never {
@@ -31,7 +30,6 @@ package enum ChartProgram: String, CaseIterable, Sendable {
             case .test: try program.runUntilSignal { try await ChartTest(pod).run(say: say) }
             case .testRegistry: try program.runUntilSignal { try await TestRegistry(pod).run() }
             case .labels: try program.runUntilSignal { try await LabelReader(pod, say: say).follow() }
-            case .zone: try program.runUntilSignal { try await LabelReader(pod, say: say).readZoneOnce() }
             }
         } catch { program.fail(error) }
         _exit(0)

@@ -86,17 +86,6 @@ struct LabelReader: Sendable {
         }
     }
 
-    /// `node-zone`, the init container of earlier charts. It never fails, since readers may be waiting for the agent.
-    func readZoneOnce() async {
-        for attempt in 1...4 {
-            do {
-                if try !writeZone(in: await labels()) { say("\(node) has no zone") }
-                return
-            } catch { say("attempt \(attempt) of 4: \(error)") }
-            try? await Task.sleep(for: .seconds(1))
-        }
-    }
-
     /// resourceVersion=0 spares etcd.
     private var nodeRequest: KubernetesClient.Request {
         KubernetesClient.Request(.get, "\(KubernetesNode.path)/\(KubernetesClient.escaped(node))?resourceVersion=0")

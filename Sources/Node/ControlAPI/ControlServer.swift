@@ -74,7 +74,9 @@ package final class ControlServer: Sendable {
                     if refusal != nil, !refused.admit(channel) { throw ChannelError.eof }
                     let dispatcher = ControlDispatcher(
                         service: service, limits: limits, refusal: refusal, logger: logger, loop: channel.eventLoop,
-                        admitPull: { served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls, for: $1) })
+                        admitPull: {
+                            served.transfer(channel, to: $0 == ControlRoute.volume ? volumes : pulls, for: $1)
+                        })
                     var policy = policy
                     policy.oversizedBody = .refuse(ServerResponse(refusal ?? tooLarge))
                     try HTTPServer.serve(

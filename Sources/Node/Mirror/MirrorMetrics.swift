@@ -22,9 +22,7 @@ package struct MirrorMetrics: Sendable {
         case busy, failed
     }
 
-    /// Releases up to 0.4.0 also refused blobs for which there was no room.
-    private static let failureReasons =
-        MirrorDownloads.Failure.allCases.filter { $0 != .missing }.map(\.reason) + ["quota", "disk_full"]
+    private static let failureReasons = MirrorDownloads.Failure.allCases.filter { $0 != .missing }.map(\.reason)
 
     let requests: MetricFamily<Counter>
     let bytes: MetricFamily<Counter>

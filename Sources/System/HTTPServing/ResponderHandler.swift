@@ -162,7 +162,8 @@ final class ResponderHandler: ChannelInboundHandler {
 extension StreamedBody {
     /// Sends the body. Each piece is sent once the client has taken the one before. Returns false when the body did not
     /// come to its end.
-    fileprivate func send(length: UInt64?, with write: (ByteBuffer, _ isLast: Bool) async throws -> Void) async -> Bool {
+    fileprivate func send(length: UInt64?, with write: (ByteBuffer, _ isLast: Bool) async throws -> Void) async -> Bool
+    {
         var left: UInt64 = length ?? .max
         while left > 0 {
             guard let piece = await next() else { return length == nil }

@@ -11,7 +11,7 @@ struct Chunkctl: AsyncParsableCommand {
         commandName: "chunkctl",
         abstract: "Start containers before their images are downloaded, and mount models.",
         discussion: """
-            chunkd fetches the data of unmodified OCI images, Hugging Face models and OCI artifacts on demand, from
+            chunkd fetches the data of unmodified OCI images, Hugging Face models and OCI artifacts on demand, from \
             other nodes first, and verifies it. chunkctl controls the chunkd of this node, and shows the cluster.
 
             EXAMPLES:
@@ -95,7 +95,7 @@ package enum ChunkctlProgram {
 
     private static func report(_ error: any Error, _ arguments: [String]) -> Int32 {
         let parserStatus = Chunkctl.exitCode(for: error)
-        let message = HelpLayout.fit(Chunkctl.fullMessage(for: error, columns: HelpLayout.unbroken))
+        let message = Chunkctl.fullMessage(for: error)
         if parserStatus == .success {  // --help, --version, a completion script
             do { try Console.write(message) } catch { return report(error, arguments) }
             return ToolError.Exit.ok.rawValue

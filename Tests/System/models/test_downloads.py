@@ -84,7 +84,7 @@ def test_visible_download(bed: Testbed) -> None:
         assert KEPT <= download["doneBytes"] < download["totalBytes"] and bed.hub.cdn in download["lastError"], download
         page = rig.run("curl", "-sS", "--unix-socket", bed.node.directory / "run/control.sock", "http://localhost/v1/residency")
         expect_equal(json.loads(page)["downloads"][0]["reference"], download["reference"])
-        for command in (["images"], ["stat"], ["top", "--once"]):
+        for command in (["images"], ["stat"], ["top"]):
             text = bed.node.attempt(*command).stdout.decode()
             assert re.search(f"{bed.repository}.* 7\\d% +origin +retrying .*status [45]03", text), (command, text)
         report = bed.node.attempt("doctor").stdout.decode()

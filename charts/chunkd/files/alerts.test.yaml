@@ -414,10 +414,10 @@ tests:
         expr: count by (alertname) (ALERTS{alertstate="firing"})
         exp_samples:
           - {labels: '{alertname="ChunkdMirrorFailing"}', value: 1}
-  - name: a layer is larger than the mirror's quota
+  - name: the mirror is stopping
     interval: 1m
     input_series:
-      - {series: 'chunkd_mirror_failures_total{reason="quota", instance="n1", job="c"}', values: 0+1x60}
+      - {series: 'chunkd_mirror_failures_total{reason="stopping", instance="n1", job="c"}', values: 0+1x60}
     promql_expr_test:
       - eval_time: 40m
         expr: count by (alertname) (ALERTS{alertstate="firing"})

@@ -187,7 +187,7 @@ groups:
           description: More than one error per ten chunks. Peers and retries may hide it from readers.
       - alert: ChunkdMirrorFailing
         # A node that stops, or an image larger than the quota, is no reason for an alert.
-        expr: sum by (instance, reason) (increase(chunkd_mirror_failures_total{reason!~"stopping|quota"}[15m])) > 5
+        expr: sum by (instance, reason) (increase(chunkd_mirror_failures_total{reason!="stopping"}[15m])) > 5
         for: 15m
         labels: {severity: warning}
         annotations:

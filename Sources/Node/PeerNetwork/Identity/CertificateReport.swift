@@ -21,10 +21,6 @@ package struct CertificateReport: Sendable, Encodable {
     /// Seconds since 1970.
     package let notBeforeUnixSeconds: Int64
     package let notAfterUnixSeconds: Int64
-    /// The same as `notBeforeUnixSeconds`, under its name in 0.1.0.
-    let notBefore: Int64
-    /// The same as `notAfterUnixSeconds`, under its name in 0.1.0.
-    let notAfter: Int64
     /// SHA-256 of the DER, in lower-case hexadecimal.
     package let fingerprint: String
     /// The reasons why a peer would refuse the certificate; empty when there are none.
@@ -61,7 +57,6 @@ package struct CertificateReport: Sendable, Encodable {
         key = certificate.keyKind
         notBeforeUnixSeconds = certificate.notBefore
         notAfterUnixSeconds = certificate.notAfter
-        (notBefore, notAfter) = (certificate.notBefore, certificate.notAfter)
         fingerprint = certificate.fingerprint
         var problems: [String] = []
         var uri: String?

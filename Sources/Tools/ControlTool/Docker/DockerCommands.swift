@@ -61,8 +61,8 @@ struct DockerSetupCommand: AsyncParsableCommand {
               chunkctl docker setup --dry-run
               chunkctl docker setup --yes
 
-            Changes daemon.json and containerd's configuration, and adds a plugin that downloads layers for docker save,
-            push, tag and commit. If Docker does not start, everything is changed back.
+            Changes daemon.json and containerd's configuration, and adds a plugin that downloads layers for docker \
+            save, push, tag and commit. If Docker does not start, everything is changed back.
             """)
 
     @OptionGroup var options: DockerSwitchOptions
@@ -182,7 +182,7 @@ struct DockerPluginCommand: AsyncParsableCommand {
               chunkctl docker plugin --namespace moby
 
             chunkctl docker setup runs it as chunkd-docker.service.
-            """)
+            """, shouldDisplay: false)
 
     @OptionGroup var containerd: ContainerdOptions
     @OptionGroup var registry: RegistryOptions

@@ -12,7 +12,8 @@ struct ImageCommand: AsyncParsableCommand {
         discussion: """
             EXAMPLES:
               chunkctl image build ./tree registry.example/data/set:1
-              chunkctl image index registry.example/app:1 --cert indexer.crt --key indexer.key
+              chunkctl image index registry.example/app:1 \\
+                --cert indexer.crt --key indexer.key
               chunkctl image inspect registry.example/data/set:1
               chunkctl image ls registry.example/data/set:1 /some/directory
               chunkctl image cat registry.example/data/set:1 /some/file
@@ -32,18 +33,21 @@ struct ImageBuildCommand: AsyncParsableCommand {
         discussion: """
             EXAMPLES:
               chunkctl image build ./tree registry.example/data/set:1
-              chunkctl image build ./app registry.example/app:1 --entrypoint /bin/app --env MODE=live --user 1000
-              chunkctl image build registry.example/debian:12 registry.example/debian:12-lazy
+              chunkctl image build ./app registry.example/app:1 \\
+                --entrypoint /bin/app --env MODE=live --user 1000
+              chunkctl image build registry.example/debian:12 \\
+                registry.example/debian:12-lazy
               chunkctl image build oci:/srv/layout:v1 oci:/srv/out:v1 --compression raw
-              chunkctl image build --platform linux/arm64 registry.example/app:1 registry.example/app:1-lazy
+              chunkctl image build --platform linux/arm64 \\
+                registry.example/app:1 registry.example/app:1-lazy
               chunkctl image build ./model registry.example/model:2 --reuse 1
 
-            The source is a path (/PATH, ./PATH), oci:PATH[:TAG] or a registry reference, and the destination is
+            The source is a path (/PATH, ./PATH), oci:PATH[:TAG] or a registry reference, and the destination is \
             oci:PATH[:TAG] or a registry reference.
 
-            All platforms of an image are converted unless some are specified. An OCI image keeps its
-            entrypoint, environment and labels, except for settings given here; --entrypoint without --cmd drops its
-            command. The same input gives the same digests. With --reuse, only data that the earlier image lacks is
+            All platforms of an image are converted unless some are specified. An OCI image keeps its \
+            entrypoint, environment and labels, except for settings given here; --entrypoint without --cmd drops its \
+            command. The same input gives the same digests. With --reuse, only data that the earlier image lacks is \
             stored, and the digests also depend on that image. Any user can build; file ownership is preserved.
             """)
 
@@ -75,9 +79,6 @@ struct ImageBuildCommand: AsyncParsableCommand {
     @Option(help: "How blobs are stored.")
     var compression = Compression.zstd
 
-    @Option(help: "zstd level, 1 to 19 (default: 3).")
-    var level: Int?
-
     @Option(
         help: ArgumentHelp(
             "Split a directory's data into blobs of at most this size (default: 4GiB).", valueName: "size"))
@@ -90,10 +91,6 @@ struct ImageBuildCommand: AsyncParsableCommand {
     @OptionGroup var common: CommonOptions
 
     func validate() throws {
-        if let level {
-            guard compression == .zstd else { throw ValidationError("--level requires --compression zstd") }
-            guard (1...19).contains(level) else { throw ValidationError("--level: expected 1 to 19, found \(level)") }
-        }
         _ = try config.changes()
         _ = try platforms()
         _ = try blobLimit()
@@ -121,7 +118,7 @@ struct ImageBuildCommand: AsyncParsableCommand {
 
     func run() async throws {
         var options = BuildOptions()
-        options.format = compression == .raw ? .raw : .zstd(level: level ?? 3)
+        if compression == .raw { options.format = .raw }
         options.platforms = try platforms()
         options.config = try config.changes()
         options.reusedTag = reuse

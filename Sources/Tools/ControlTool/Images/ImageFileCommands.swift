@@ -14,8 +14,8 @@ struct ImageCatCommand: AsyncParsableCommand {
               chunkctl image cat registry.example/data/set:1 /part-1 /part-2 >both
               chunkctl image cat hf://org/model config.json
 
-            Does not require a mount, root or chunkd. Only the chunks of these files are fetched, and each is verified
-            before its bytes are written. Links are followed within the image. A model's file without a trusted
+            Does not require a mount, root or chunkd. Only the chunks of these files are fetched, and each is verified \
+            before its bytes are written. Links are followed within the image. A model's file without a trusted \
             lazy index is downloaded to --temp-dir and verified in full first.
             """)
 
@@ -111,9 +111,9 @@ struct ImageExtractCommand: AsyncParsableCommand {
               chunkctl image extract registry.example/app:1 /usr/share/doc ./doc
               chunkctl image extract hf://org/model ./model --exclude '*.bin'
 
-            Does not require a mount, root or chunkd. Modes, times, links, holes and extended attributes are preserved.
-            Only root can restore owners and device nodes; files of other users lose their set-user-ID bits. No file is
-            written outside the directory, and a file gets its final name only when complete.
+            Does not require a mount, root or chunkd. Modes, times, links, holes and extended attributes are \
+            preserved. Only root can restore owners and device nodes; files of other users lose their set-user-ID \
+            bits. No file is written outside the directory, and a file gets its final name only when complete.
             """)
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)

@@ -14,24 +14,27 @@ struct ImageIndexCommand: AsyncParsableCommand {
         commandName: "index", abstract: "Make an OCI image or artifact mount lazily, without changing it.",
         discussion: """
             EXAMPLES:
-              chunkctl image index registry.example/app:1 --cert pki/pipeline.crt --key pki/pipeline.key
-              chunkctl image index registry.example/app:1 --to /media/app --cert pipeline.crt --key pipeline.key
+              chunkctl image index registry.example/app:1 \\
+                --cert pki/pipeline.crt --key pki/pipeline.key
+              chunkctl image index registry.example/app:1 --to /media/app \\
+                --cert pipeline.crt --key pipeline.key
               chunkctl image index inside.example/app:1 --from /media/app
-              chunkctl image index registry.example/app:1 --in-index --cert pipeline.crt --key pipeline.key
+              chunkctl image index registry.example/app:1 --in-index \\
+                --cert pipeline.crt --key pipeline.key
 
-            The index is stored alongside the image, which keeps its digest and signature. Nodes whose chunkgate trusts
-            the certificate's CA (/etc/chunkd/indexers.pem) start the image before its layers are downloaded. Use an
-            indexer certificate, for example from: chunkctl pki issue ./pki pipeline --indexer
+            The index is stored alongside the image, which keeps its digest and signature. Nodes whose chunkgate \
+            trusts the certificate's CA (/etc/chunkd/indexers.pem) start the image before its layers are downloaded. \
+            Use an indexer certificate, for example from: chunkctl pki issue ./pki pipeline --indexer
 
-            With --reuse, layers of a base image or an earlier version are taken from its index. It must be in the same
-            registry, and signed with the same certificate.
+            With --reuse, layers of a base image or an earlier version are taken from its index. It must be in the \
+            same registry, and signed with the same certificate.
 
-            With --to, the index is written to an OCI layout instead, which may also contain the image. Transfer it to
+            With --to, the index is written to an OCI layout instead, which may also contain the image. Transfer it to \
             the air-gapped network, copy the image there, and store the index alongside the copy with --from.
 
-            With --in-index, one digest covers the image and its index: pin it, and copy both with skopeo copy --all. All
-            Linux platforms of the image are indexed and the tag is written once, so it may be immutable. --platform then
-            selects the platform that is reported.
+            With --in-index, one digest covers the image and its index: pin it, and copy both with skopeo copy --all. \
+            All Linux platforms of the image are indexed and the tag is written once, so it may be immutable. \
+            --platform then selects the platform that is reported.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)

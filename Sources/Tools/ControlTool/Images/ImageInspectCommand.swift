@@ -16,7 +16,7 @@ struct ImageInspectCommand: AsyncParsableCommand {
               chunkctl image inspect registry.example/app:1 -o json | jq .lazyIndex
               chunkctl image inspect hf://org/model -o json | jq .model
 
-            For an OCI image, it shows whether there is a lazy index, who signed it, and how much of the image can be
+            For an OCI image, it shows whether there is a lazy index, who signed it, and how much of the image can be \
             read before it is downloaded. For a model or an artifact, it also lists the files and their digests.
             """)
 

@@ -15,9 +15,9 @@ struct ImageListCommand: AsyncParsableCommand {
               chunkctl image ls -R oci:/srv/out:v1 -o json | jq -r '.entries[].path'
               chunkctl image ls
 
-            With an image, its files are listed without a mount, root or chunkd: only metadata is fetched. Symbolic
-            links in PATH are followed within the image. An OCI image without a lazy index is downloaded in full first.
-            Without an image, this is the same as chunkctl images.
+            With an image, its files are listed without a mount, root or chunkd: only metadata is fetched. Symbolic \
+            links in PATH are followed within the image. An OCI image without a lazy index is downloaded in full \
+            first. Without an image, this is the same as chunkctl images.
             """, aliases: ["list"])
 
     @Argument(help: "Image: a reference, oci:PATH[:TAG], or the digest of one on this node.", completion: .images)
@@ -161,7 +161,7 @@ struct ImageRemoveCommand: AsyncParsableCommand {
               chunkctl image rm registry.example/models/llama:1
               chunkctl image rm 0c5f1e2d3a4b
 
-            An image that is mounted, used by containers or pinned is not removed; the error says why. The registry
+            An image that is mounted, used by containers or pinned is not removed; the error says why. The registry \
             keeps its copy. chunkctl gc removes all unused images.
             """, aliases: ["remove"])
 

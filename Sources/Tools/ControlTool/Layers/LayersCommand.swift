@@ -30,9 +30,9 @@ struct FetchLayersCommand: AsyncParsableCommand {
               chunkctl layers fetch --all
               chunkctl layers fetch --all --authfile - <config.json
 
-            A lazy pull leaves containerd without the layers that ctr images export, ctr images push and scanners read.
-            They come through the mirror if it is on, or else from the registry. containerd removes them with their
-            image. Run it as root.
+            A lazy pull leaves containerd without the layers that ctr images export, ctr images push and scanners \
+            read. They come through the mirror if it is on, or else from the registry. containerd removes them with \
+            their image. Run it as root.
             """)
 
     @Argument(help: ArgumentHelp("An image of containerd, by name or ID. Without a tag, all tags.", valueName: "image"))

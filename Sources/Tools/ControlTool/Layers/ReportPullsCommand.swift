@@ -9,9 +9,9 @@ struct ReportPullsCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl layers report
 
-            chunkd can then read a shared layer from the repository of each image that has it. On a host,
+            chunkd can then read a shared layer from the repository of each image that has it. On a host, \
             chunkd-pulls.service runs it as root.
-            """)
+            """, shouldDisplay: false)
 
     @Option(help: ArgumentHelp("containerd's socket.", valueName: "path"))
     var address: String = "/run/containerd/containerd.sock"

@@ -12,7 +12,7 @@ struct LimitsCommand: AsyncParsableCommand {
               chunkctl limits --registry 50MiB/s --prefetch 10MiB/s
               chunkctl limits --upload none
 
-            A rate is written as in the configuration (50MiB/s), or is none. Limits that you omit are unchanged. A
+            A rate is written as in the configuration (50MiB/s), or is none. Limits that you omit are unchanged. A \
             restart restores the configured limits (limits.*, cluster.upload*).
             """)
 

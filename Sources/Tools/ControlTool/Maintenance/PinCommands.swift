@@ -11,8 +11,8 @@ struct PinCommand: AsyncParsableCommand {
               chunkctl pin registry.example/models/llama:1
               chunkctl pin 0c5f1e2d3a4b
 
-            Nothing removes a pinned image: not `chunkctl gc`, the quota, a full disk or containerd. Pinning does
-            not complete an image (`chunkctl prefetch` does). It adds only the layers that chunkd lacks altogether,
+            Nothing removes a pinned image: not `chunkctl gc`, the quota, a full disk or containerd. Pinning does \
+            not complete an image (`chunkctl prefetch` does). It adds only the layers that chunkd lacks altogether, \
             such as those that containerd unpacked. The pin survives restarts and lasts until `chunkctl unpin`.
             """)
 

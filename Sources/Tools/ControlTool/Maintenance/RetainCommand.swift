@@ -12,7 +12,7 @@ struct RetainCommand: AsyncParsableCommand {
               chunkctl retain --wait registry.example/team/app:2
               chunkctl retain --wait --timeout 3h --exclude '*.bin' hf://org/model
 
-            This node downloads the image. The holders, which are the nodes with cluster.retain, then copy it.
+            This node downloads the image. The holders, which are the nodes with cluster.retain, then copy it. \
             With --wait, exits 1 if they cannot, or have not finished at the timeout.
             """)
 

@@ -21,12 +21,13 @@ struct MountCommand: AsyncParsableCommand {
               chunkctl mount --layout hub-cache hf://org/model /mnt/hub
               chunkctl mount s3://bucket/models/llama /mnt/llama
 
-            With a digest, in --digest or in the reference, only that exact image is mounted, whatever chunkd returns.
-            The mount is read-only and, unless --rootfs is given, nosuid and nodev. It lasts until chunkctl umount, or a
-            reboot; --persist adds a line to /etc/fstab that mounts it at every boot.
+            With a digest, in --digest or in the reference, only that exact image is mounted, whatever chunkd returns. \
+            The mount is read-only and, unless --rootfs is given, nosuid and nodev. It lasts until chunkctl umount, or \
+            a reboot; --persist adds a line to /etc/fstab that mounts it at every boot.
 
-            For hf://, HF_TOKEN, the token of hf auth login and HF_ENDPOINT override chunkd's settings. --persist keeps
-            the commit and the endpoint, but never the token. For s3://, your AWS variables and profile are used.
+            For hf://, HF_TOKEN, the token of hf auth login and HF_ENDPOINT override chunkd's settings. --persist \
+            keeps the commit and the endpoint, but never the token. For s3://, your AWS variables and profile are \
+            used.
             """)
 
     @Argument(help: ModelRequests.referenceHelp, completion: .images)
@@ -277,8 +278,8 @@ struct UmountCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl umount /mnt/llama
 
-            Other directories and containers keep the image. Cached data stays on the node for the next mount; chunkctl
-            gc removes it. A --persist mount is also removed from /etc/fstab.
+            Other directories and containers keep the image. Cached data stays on the node for the next mount; \
+            chunkctl gc removes it. A --persist mount is also removed from /etc/fstab.
             """)
 
     @Argument(help: "Directory the image is mounted on.", completion: .mountedDirectories)

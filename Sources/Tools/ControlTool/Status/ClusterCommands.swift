@@ -9,12 +9,13 @@ struct ExplainCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl explain registry.example/models/llama:1
               chunkctl explain --details registry.example/models/llama:1
-              chunkctl explain sha256:5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03
-              chunkctl explain -o json registry.example/models/llama:1 | jq '.blobs[].sources'
+              chunkctl explain \\
+                sha256:5891b5b522d5df086d0ff0b110fbd9d21bb4fc7163af34d08286a2e846f6be03
+              chunkctl explain -o json registry.example/app:1 | jq '.blobs[].sources'
 
-            Takes an image by reference, by digest or by the image ID that kubectl shows for a pod, or a blob or chunk by
-            digest. It prints a summary and one row per layer. For a recent pull, the row says why the layer was not lazy or
-            not shared. No peer is contacted, and the registry only for an unknown image index.
+            Takes an image by reference, by digest or by the image ID that kubectl shows for a pod, or a blob or chunk \
+            by digest. It prints a summary and one row per layer. For a recent pull, the row says why the layer was \
+            not lazy or not shared. No peer is contacted, and the registry only for an unknown image index.
             """)
 
     @Argument(help: "Image, or digest of an image, blob or chunk.", completion: .images)
@@ -197,19 +198,19 @@ struct DrainCommand: AsyncParsableCommand {
               chunkctl drain
               chunkctl drain --no-hydrate
 
-            chunkd completes the mounted images, lets any holders copy its data, and announces that it is leaving.
+            chunkd completes the mounted images, lets any holders copy its data, and announces that it is leaving. \
             Mounted images keep working. chunkd rejoins when it is restarted. Exits 1 when chunks could not be fetched.
             """)
 
-    @Flag(inversion: .prefixedNo, help: "Download the rest of the mounted images before leaving.")
-    var hydrate = true
+    @Flag(help: "Leave without downloading the rest of the mounted images.")
+    var noHydrate = false
 
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let progress = ProgressLine(common.output)
         defer { progress.end() }
-        let reply = try await common.client().drain(DrainRequest(hydrate: hydrate)) { progress.show($0) }
+        let reply = try await common.client().drain(DrainRequest(hydrate: !noHydrate)) { progress.show($0) }
         progress.end()
         try Console.show(reply, as: common.output) {
             let fetched = "\(reply.images) mounted images, \(reply.filledChunks) chunks fetched"

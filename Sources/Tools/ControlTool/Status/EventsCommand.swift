@@ -10,10 +10,10 @@ struct EventsCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl events
               chunkctl events --follow
-              chunkctl events -o json | jq -r '.events[] | select(.kind == "peerQuarantined") | .subject'
+              chunkctl events -o json | jq '.events[] | select(.kind == "peerQuarantined")'
 
-            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged (COUNT),
-            unless the state changed between them. With --follow and -o json each event is one line.
+            chunkd keeps the last 1,024 events since it started. Identical events within ten seconds are merged \
+            (COUNT), unless the state changed between them. With --follow and -o json each event is one line.
             """)
 
     @Flag(name: [.customShort("f"), .long], help: "Keep printing new events until interrupted.")

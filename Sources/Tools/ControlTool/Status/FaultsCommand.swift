@@ -13,7 +13,7 @@ struct FaultsCommand: AsyncParsableCommand {
               chunkctl faults --watch
               chunkctl faults -o json | jq '.blocked[] | select(.blockedSeconds > 5)'
 
-            BLOCKED is how long the reader has waited, FOR how long the request to SOURCE has taken, ASKED the sources
+            BLOCKED is how long the reader has waited, FOR how long the request to SOURCE has taken, ASKED the sources \
             that have been tried for the chunk. COMMAND and CONTAINER require that chunkd can see the readers' /proc.
             """)
 

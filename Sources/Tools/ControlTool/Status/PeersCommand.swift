@@ -12,8 +12,8 @@ struct PeersCommand: AsyncParsableCommand {
               chunkctl peers --watch
               chunkctl peers -o json | jq -r '.peers[] | select(.state == "alive") | .name'
 
-            RECEIVED and SENT are image bytes since chunkd started.
-            SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the
+            RECEIVED and SENT are image bytes since chunkd started. \
+            SCORE is 1 for a peer that performs as expected or better, 0 for one that is not used. -o json adds the \
             expected certificate identity, throughput, requests and failures.
 
             Problems with seeds, certificates and other nodes follow the table, each with its fix.

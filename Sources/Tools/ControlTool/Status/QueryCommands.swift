@@ -267,12 +267,12 @@ struct GateOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "gate-options", abstract: "Print the options that start chunkgate with this configuration.",
         discussion: """
-            chunkgate reads no configuration file. Its unit passes it this output. A path with spaces or quotes is printed
-            as a file URL, such as file:///data%20disk, so that it stays one word.
+            chunkgate reads no configuration file. Its unit passes it this output. A path with spaces or quotes is \
+            printed as a file URL, such as file:///data%20disk, so that it stays one word.
 
             EXAMPLES:
               exec chunkgate $(chunkctl gate-options)
-            """)
+            """, shouldDisplay: false)
 
     @OptionGroup var common: CommonOptions
 
@@ -288,12 +288,12 @@ struct SnapshotOptionsCommand: ParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "snapshot-options", abstract: "Print the options that start chunksnap with this configuration.",
         discussion: """
-            chunksnap reads no configuration file. Its unit passes it this output, and does not start it if this command
-            exits 1, which means that snapshotter.enabled is false.
+            chunksnap reads no configuration file. Its unit passes it this output, and does not start it if this \
+            command exits 1, which means that snapshotter.enabled is false.
 
             EXAMPLES:
               exec chunksnap $(chunkctl snapshot-options)
-            """)
+            """, shouldDisplay: false)
 
     @OptionGroup var common: CommonOptions
 

@@ -16,9 +16,10 @@ struct SpansCommand: AsyncParsableCommand {
               chunkctl spans -o otlp --file $(hostname).json
               jq -s '{resourceSpans: map(.resourceSpans[])}' *.json >all.json
 
-            A trace is one miss. Requests to a peer propagate the trace, so the same --trace on that peer shows what it
-            did. chunkd keeps the last 512, preferring slow and failed ones; the table shows 20. -o otlp is OTLP/JSON:
-            the body of a collector's POST /v1/traces. AFTER is measured from the trace's first span on this node.
+            A trace is one miss. Requests to a peer propagate the trace, so the same --trace on that peer shows what \
+            it did. chunkd keeps the last 512, preferring slow and failed ones; the table shows 20. -o otlp is \
+            OTLP/JSON: the body of a collector's POST /v1/traces. AFTER is measured from the trace's first span on \
+            this node.
             """)
 
     enum Format: String, ExpressibleByArgument, CaseIterable { case table, json, otlp }

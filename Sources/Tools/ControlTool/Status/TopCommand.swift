@@ -9,21 +9,18 @@ struct TopCommand: AsyncParsableCommand {
         discussion: """
             EXAMPLES:
               chunkctl top
-              chunkctl top --once
+              chunkctl top | cat
               chunkctl top -o json | jq '.sources[] | select(.bytesPerSecond > 0)'
 
-            Redraws every two seconds on a terminal until interrupted. With --once, with -o json, and where standard
+            Redraws every two seconds on a terminal until interrupted. With -o json, and where standard \
             output is not a terminal, it measures for one second and shows the result once.
             """)
-
-    @Flag(help: "Print one sample and exit.")
-    var once = false
 
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let client = try common.client()
-        let isLive = !once && common.output == .table && Console.isTerminal(STDOUT_FILENO)
+        let isLive = common.output == .table && Console.isTerminal(STDOUT_FILENO)
         var before = Look(stat: try await client.stat(), peers: try await client.peers())
         repeat {
             try await Task.sleep(for: isLive ? .seconds(2) : .seconds(1))

@@ -10,7 +10,16 @@ enum CommandSuggestion {
         "logs": "events", "prune": "gc", "convert": "image build", "push": "image build",
     ]
 
-    /// Returns the error itself, or a clearer one if `arguments` name no command or use the syntax of `hf download`.
+    /// Flags that have been removed, and what to do instead.
+    private static let removedFlags: [(command: [String], flag: String, advice: String)] = [
+        (["top"], "--once", "to print one sample, run chunkctl top | cat"),
+        (["drain"], "--hydrate", "omit it, since drain completes the mounted images by default"),
+        (["image", "build"], "--level", "omit it; blobs are compressed at zstd level 3"),
+        (["doctor"], "--serve-node", "run chunkctl serve-node"),
+    ]
+
+    /// Returns the error itself, or a clearer one if `arguments` name no command, have a removed flag, or use the syntax
+    /// of `hf download`.
     static func clearer(_ error: any Error, _ arguments: [String]) -> any Error {
         guard Chunkctl.exitCode(for: error) == .validationFailure else {
             // `image ls` and `image cat` take a stray pattern for the image.
@@ -18,10 +27,17 @@ enum CommandSuggestion {
             else { return error }
             return ValidationError(advice)
         }
-        guard let advice: String = message(arguments) ?? revisionAdvice(arguments) ?? patternAdvice(arguments) else {
-            return error
-        }
+        let advice: String? =
+            message(arguments) ?? removalAdvice(arguments) ?? revisionAdvice(arguments) ?? patternAdvice(arguments)
+        guard let advice else { return error }
         return ValidationError(advice)
+    }
+
+    private static func removalAdvice(_ arguments: [String]) -> String? {
+        let removed = removedFlags.first { command, flag, _ in
+            arguments.starts(with: command) && arguments.contains { $0 == flag || $0.hasPrefix(flag + "=") }
+        }
+        return removed.map { "\($0.flag) has been removed: \($0.advice)" }
     }
 
     private static func revisionAdvice(_ arguments: [String]) -> String? {

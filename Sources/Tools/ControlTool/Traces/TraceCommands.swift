@@ -29,12 +29,13 @@ struct TraceRecordCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl trace record registry.example/app:1   # start the pod, then Ctrl-C
               chunkctl trace record registry.example/app:1 --for 2m
-              chunkctl trace record registry.example/app:1 -f start.trace -- /mnt/app/bin/app --self-test
+              chunkctl trace record registry.example/app:1 -f start.trace \\
+                -- /mnt/app/bin/app --self-test
 
-            The image need not be mounted yet. Read-ahead, hydration and replay are off for it while recording, so that
-            each first read is seen. Earlier reads cannot be recorded: preferably use a node that never had the image.
-            Stops when COMMAND exits, after --for, or with Ctrl-C, whichever comes first; COMMAND then gets SIGTERM.
-            Exits 1 when COMMAND fails; the trace is still written.
+            The image need not be mounted yet. Read-ahead, hydration and replay are off for it while recording, so \
+            that each first read is seen. Earlier reads cannot be recorded: preferably use a node that never had the \
+            image. Stops when COMMAND exits, after --for, or with Ctrl-C, whichever comes first; COMMAND then gets \
+            SIGTERM. Exits 1 when COMMAND fails; the trace is still written.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)
@@ -154,7 +155,7 @@ struct TraceAttachCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl trace attach registry.example/app:1 app.trace
 
-            The image and its digest do not change. A previously attached trace is replaced. If the registry has no
+            The image and its digest do not change. A previously attached trace is replaced. If the registry has no \
             referrers API, the tag sha256-HEX of the image is written.
             """)
 
@@ -210,8 +211,8 @@ struct TraceShowCommand: AsyncParsableCommand {
               chunkctl trace show registry.example/app:1
               chunkctl trace show ./app.trace -o json
 
-            An existing file is read as a trace. Anything else is an image. Each run of chunks is shown with the file
-            that has the most data in it. For a trace in a file, that needs an image that is on this node; for an OCI
+            An existing file is read as a trace. Anything else is an image. Each run of chunks is shown with the file \
+            that has the most data in it. For a trace in a file, that needs an image that is on this node; for an OCI \
             image, a lazy index. If no trace is attached to the image, the one that this node has learned is shown.
             """)
 

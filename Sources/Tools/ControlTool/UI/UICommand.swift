@@ -13,8 +13,8 @@ struct UICommand: AsyncParsableCommand {
               chunkctl ui
               chunkctl ui --port 8080 --idle-timeout 8h
 
-            Listens on 127.0.0.1 and prints a URL with an access token. From another machine, forward the port with
-            kubectl port-forward or ssh -L. Runs until it is interrupted, its standard output is closed, or the page
+            Listens on 127.0.0.1 and prints a URL with an access token. From another machine, forward the port with \
+            kubectl port-forward or ssh -L. Runs until it is interrupted, its standard output is closed, or the page \
             has not been viewed for --idle-timeout.
             """)
 

@@ -36,7 +36,7 @@ struct ClusterInitCommand: AsyncParsableCommand {
               chunkctl cluster init
               chunkctl cluster init --name host-a --trust-domain lab.example
 
-            Writes ca/ and cluster/ beside the configuration file, appends the cluster settings to that file, and
+            Writes ca/ and cluster/ beside the configuration file, appends the cluster settings to that file, and \
             restarts chunkd through systemd. Run it again to renew this host's certificate; the CA stays.
             """)
 
@@ -87,7 +87,7 @@ struct ClusterInviteCommand: AsyncParsableCommand {
               chunkctl cluster invite host-b
               chunkctl cluster invite host-b --out - | ssh host-b chunkctl cluster join -
 
-            The bundle has the new host's private key and certificate, the CA's certificate and the seeds. Whoever has
+            The bundle has the new host's private key and certificate, the CA's certificate and the seeds. Whoever has \
             it can join the cluster: copy it over a secure channel, and delete it afterwards.
             """)
 
@@ -133,7 +133,7 @@ struct ClusterJoinCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl cluster join host-b.join
 
-            Writes cluster/ beside the configuration file, appends the cluster settings to that file, and restarts
+            Writes cluster/ beside the configuration file, appends the cluster settings to that file, and restarts \
             chunkd through systemd. A new bundle from the same CA renews this host's certificate.
             """)
 

@@ -73,9 +73,9 @@ struct PKIIssueCommand: AsyncParsableCommand {
               chunkctl pki issue ./pki node-1 --out /etc/chunkd/tls --days 30 --force
               chunkctl pki issue ./pki pipeline --indexer
 
-            With --out the CA's certificate is written there as well, as ca.crt. chunkd's user must be able to read the key:
-            chown chunkd /etc/chunkd/tls/node-1.key
-            With --force the files keep their owner and mode, and a running chunkd loads the new pair by itself.
+            With --out the CA's certificate is written there as well, as ca.crt. chunkd's user must be able to read \
+            the key, so change its owner. With --force the files keep their owner and mode, and a running chunkd \
+            loads the new pair by itself.
             """)
 
     @Argument(help: "Directory of the CA, from chunkctl pki init.")
@@ -152,7 +152,8 @@ struct PKIInspectCommand: AsyncParsableCommand {
         discussion: """
             EXAMPLES:
               chunkctl pki inspect /etc/chunkd/pki/node-1.crt
-              chunkctl pki inspect node-1.crt --ca ca.crt -o json | jq .certificates[0].problems
+              chunkctl pki inspect node-1.crt --ca ca.crt -o json \\
+                | jq .certificates[0].problems
 
             Exit status 1 when a certificate has problems.
             """)

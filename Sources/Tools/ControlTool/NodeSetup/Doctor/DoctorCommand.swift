@@ -10,32 +10,23 @@ struct DoctorCommand: AsyncParsableCommand {
               chunkctl doctor
               chunkctl doctor -o json | jq '.checks[] | select(.status != "ok")'
 
-            Run it as root: some checks need it. Each registry that is configured, or has images on this node, is tested
-            with chunkd's credentials. Exits 1 when a check fails.
+            Run it as root: some checks need it. Each registry that is configured, or has images on this node, is \
+            tested with chunkd's credentials. Exits 1 when a check fails.
             """)
-
-    /// The earlier name of `serve-node`.
-    @Option(help: .private) var serveNode: String?
 
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
         let settings = try common.settings()
-        if let serveNode { return try await ServeNodeCommand.serve(root: serveNode, settings: settings) }
         async let agent = Self.agentChecks(ControlClient(socketPath: settings.controlSocket))
         let own: [DoctorCheck] =
             try await OwnThread.run { Self.nodeChecks(settings) }
             + settings.warnings.map { DoctorCheck(name: "configuration", status: .warn, found: $0) }
             + DockerCheck.run()
-        let remote: [DoctorCheck] = await agent
-        let checks: [DoctorCheck] = own + remote
-        try Console.show(DoctorReply(checks: own + [Self.buildTools] + remote), as: common.output) { Self.text(checks) }
+        let checks: [DoctorCheck] = own + (await agent)
+        try Console.show(DoctorReply(checks: checks), as: common.output) { Self.text(checks) }
         if checks.contains(where: { $0.status == .fail }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
-
-    /// Scripts may select this check by its name before they build an image. It cannot fail, so the table leaves it out.
-    private static let buildTools: DoctorCheck = DoctorCheck(
-        name: "build tools", status: .ok, found: "none needed: chunkctl builds images itself")
 
     private static func nodeChecks(_ settings: AgentSettings) -> [DoctorCheck] {
         settings.mirror.isOnly ? RelayReport.read() : NodeCheckRelay.fetch() ?? NodeChecks.all(settings: settings)

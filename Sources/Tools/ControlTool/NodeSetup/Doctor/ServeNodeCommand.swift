@@ -19,11 +19,10 @@ struct ServeNodeCommand: AsyncParsableCommand {
 
     @OptionGroup var connection: ConnectionOptions
 
-    func run() async throws { try await Self.serve(root: root, settings: try connection.settings()) }
-
     /// Returns only by an error.
-    static func serve(root: String, settings: AgentSettings) async throws {
-        try await OwnThread.run {
+    func run() async throws {
+        let settings = try connection.settings()
+        try await OwnThread.run { [root] in
             let checks = try NodeCheckRelay.listen()
             unlink(ProviderRelay.socketPath)
             let providers = try PacketSocket.listen(path: ProviderRelay.socketPath, mode: 0o666)

@@ -7,12 +7,13 @@ struct DeriveMirrorCommand: AsyncParsableCommand {
         commandName: "derive", abstract: "Generate certs.d directories for containerd and chunkd from the node's own.",
         discussion: """
             EXAMPLES:
-              chunkctl mirror derive --for-containerd /opt/certs.d --for-agent /opt/agent.d --group 990
+              chunkctl mirror derive --for-containerd /opt/certs.d \\
+                --for-agent /opt/agent.d --group 990
 
             containerd's directory has the mirror in front of the node's hosts, for every registry. chunkd's directory \
             is a self-contained copy for the setting hostsDir. Both must be new, empty or generated earlier, since \
             everything else in them is removed. The directories of --from are never modified.
-            """)
+            """, shouldDisplay: false)
 
     @Option(help: ArgumentHelp("Mount point of the node's root. All other paths are below it.", valueName: "path"))
     var root: String = "/"

@@ -12,9 +12,9 @@ struct SupportBundleCommand: AsyncParsableCommand {
               chunkctl support-bundle
               chunkctl support-bundle /tmp/node-7.tar.gz --journal-lines 20000
 
-            Works while chunkd is down. manifest.json in the bundle lists the files, and the reason for each missing
-            one. Passwords, tokens, keys and authentication files are never read. Credentials in URLs and values named
-            like secrets are removed; names of images, nodes and registries are kept. Run it as root, since some files
+            Works while chunkd is down. manifest.json in the bundle lists the files, and the reason for each missing \
+            one. Passwords, tokens, keys and authentication files are never read. Credentials in URLs and values named \
+            like secrets are removed; names of images, nodes and registries are kept. Run it as root, since some files \
             need it. Review the bundle before you share it.
             """)
 
