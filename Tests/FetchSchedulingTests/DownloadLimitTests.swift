@@ -12,7 +12,7 @@ private struct Downloads {
     var scheduler: FetchScheduler
     var now = Duration.zero
     private(set) var starts: [Start] = []
-    private(set) var settled: [ChunkKey: (at: Duration, resident: Bool)] = [:]
+    private(set) var finished: [ChunkKey: (at: Duration, resident: Bool)] = [:]
     private(set) var ticks = 0
     /// The sources of a chunk.
     var sources: (ChunkKey) -> [FetchSource] = { _ in [.registry] }
@@ -38,7 +38,7 @@ private struct Downloads {
             case .fetch(let plan):
                 starts.append(Start(at: now, plan: plan))
                 underWay.append((now + takes, plan))
-            case .settled(let key, _, let resident, _): settled[key] = (now, resident)
+            case .finished(let key, _, let resident, _): finished[key] = (now, resident)
             case .copy, .cancel, .hasten, .fail, .quarantined, .complain, .released, .evict, .outrun: break
             }
         }
@@ -217,7 +217,7 @@ private var never: NodeName { fatalError("a letter is a name") }
         }
         downloads.want(0..<4000, .readAhead)
         downloads.run(until: .seconds(30))
-        let bytes = downloads.settled.values.count { $0.resident } * 512 << 10
+        let bytes = downloads.finished.values.count { $0.resident } * 512 << 10
         #expect(abs(bytes - 30 * rate) < 30 * rate / 10, "\(bytes >> 20) MiB in 30 s at 10 MiB/s")
     }
 
@@ -235,7 +235,7 @@ private var never: NodeName { fatalError("a letter is a name") }
             return rank == .demand || number.isMultiple(of: 2) ? plan.chunks.count : 0
         }
         downloads.run(until: .seconds(200))
-        #expect(downloads.settled.values.allSatisfy(\.resident) && downloads.settled.count == chunks.count)
+        #expect(downloads.finished.values.allSatisfy(\.resident) && downloads.finished.count == chunks.count)
         #expect(downloads.bytes { $0.plan.source == .registry } == 0)
     }
 

@@ -85,7 +85,7 @@ import Testing
         #expect(scheduler.handle(.miss(key(0)), now: .zero) == [.hasten(range: 1)])
         #expect(scheduler.pendingDemand == 1)
         let end = scheduler.handle(.filled(key(0), .resident, errno: 0), now: .zero)
-        #expect(end == [.settled(key(0), .demand, resident: true, source: .registry)])
+        #expect(end == [.finished(key(0), .demand, resident: true, source: .registry)])
         #expect(scheduler.pendingDemand == 0)
     }
 
@@ -105,9 +105,9 @@ import Testing
         // The front moves, and what was far is near.
         for chunk in 0..<30 { _ = scheduler.handle(.filled(key(chunk), .resident, errno: 0), now: .zero) }
         #expect(scheduler.handle(.miss(key(35)), now: .zero) == [.hasten(range: 2)])
-        // Whichever brings it first settles it, and the other changes nothing.
+        // Whichever brings it first finishes it, and the other changes nothing.
         let first = scheduler.handle(.filled(key(50), .resident, errno: 0), now: .zero)
-        #expect(first == [.settled(key(50), .demand, resident: true, source: .registry)])
+        #expect(first == [.finished(key(50), .demand, resident: true, source: .registry)])
         #expect(scheduler.handle(.filled(key(50), .resident, errno: 0), now: .zero).isEmpty)
         #expect(scheduler.handle(.rangeEnded(id: 3, delivered: 1, failure: nil), now: .zero).isEmpty)
         _ = scheduler.handle(
@@ -146,7 +146,7 @@ import Testing
             requests += tick(&scheduler, at: now).count
         }
         #expect(requests == 3)
-        #expect(failed == [.settled(key(0), .background, resident: false, source: nil)])
+        #expect(failed == [.finished(key(0), .background, resident: false, source: nil)])
 
         _ = miss(&scheduler, 1, at: now)
         let refused = scheduler.handle(.rangeEnded(id: 4, delivered: 0, failure: .permanent), now: now)
@@ -160,7 +160,7 @@ import Testing
         let late = scheduler.handle(.tick, now: .seconds(25))
         #expect(late == [.fail(key(0), .inputOutput, .deadline)])
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0), now: .seconds(26))
-        #expect(filled == [.settled(key(0), .readAhead, resident: true, source: .registry)])
+        #expect(filled == [.finished(key(0), .readAhead, resident: true, source: .registry)])
     }
 
     @Test func aWishedDelayIsKeptWithinTheDeadline() {

@@ -23,7 +23,7 @@ private struct Outage {
             from: (1...repositories).map { BlobOrigin(Origin(registry: 0, repository: $0)) })
     }
 
-    /// Runs until the chunk is settled, and returns whether it is resident.
+    /// Runs until the chunk is finished, and returns whether it is resident.
     mutating func run(
         _ first: FetchScheduler.Event = .miss(Outage.key),
         locate: (Duration) -> LocatedChunk = { _ in LocatedChunk(Outage.key, [.registry]) },
@@ -39,7 +39,7 @@ private struct Outage {
                 switch directive {
                 case .locate: events.append(.located([locate(now)]))
                 case .fail(_, _, let reason): failure = reason
-                case .settled(_, _, let resident, _): return resident
+                case .finished(_, _, let resident, _): return resident
                 case .fetch(let plan):
                     requests.append((plan.source, now))
                     events += Self.events(answer(plan.source, now), plan)
@@ -47,7 +47,7 @@ private struct Outage {
                 }
             }
         }
-        Issue.record("the chunk is never settled")
+        Issue.record("the chunk is never finished")
         return false
     }
 

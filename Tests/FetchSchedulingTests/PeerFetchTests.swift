@@ -204,7 +204,7 @@ import Testing
         let second = plans(scheduler.handle(.tick, now: end))
         #expect(second.map(\.source) == [.registry])
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: .registry), now: end + .seconds(1))
-        #expect(filled == [.cancel(range: 1), .settled(key(0), .demand, resident: true, source: .registry)])
+        #expect(filled == [.cancel(range: 1), .finished(key(0), .demand, resident: true, source: .registry)])
     }
 
     @Test func wrongBytesFromAPeerNeverFailAReadWhileTheRegistryAnswers() {
@@ -221,7 +221,7 @@ import Testing
         }
         #expect(started.map(\.source) == [.registry])
         let end = scheduler.handle(.filled(key(0), .resident, errno: 0, from: .registry), now: .zero)
-        #expect(end == [.settled(key(0), .demand, resident: true, source: .registry)])
+        #expect(end == [.finished(key(0), .demand, resident: true, source: .registry)])
         #expect(scheduler.quarantined.isEmpty, "the registry did nothing wrong")
     }
 
@@ -271,7 +271,7 @@ import Testing
         #expect(out == [.quarantined(key(0), peer("liar")), .complain(Self.name("liar"), key(0)), .cancel(range: 2)])
         // The first is still waited for, and its bytes count.
         let good = scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("slow")), now: .milliseconds(120))
-        #expect(good == [.settled(key(0), .demand, resident: true, source: peer("slow"))])
+        #expect(good == [.finished(key(0), .demand, resident: true, source: peer("slow"))])
     }
 
     @Test func aSlowPeerIsHedgedOnceAndTheFirstRightBytesWin() {
@@ -282,7 +282,7 @@ import Testing
         #expect(second.map(\.source) == [peer("b")])
         #expect(plans(scheduler.handle(.tick, now: .milliseconds(500))).isEmpty)
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("b")), now: .milliseconds(600))
-        #expect(filled == [.cancel(range: 1), .settled(key(0), .demand, resident: true, source: peer("b"))])
+        #expect(filled == [.cancel(range: 1), .finished(key(0), .demand, resident: true, source: peer("b"))])
         // Late bytes from the first peer change nothing.
         #expect(scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("a")), now: .seconds(1)).isEmpty)
     }
@@ -300,7 +300,7 @@ import Testing
         #expect(third.map(\.source) == [peer("b")])
         // The registry's bytes would still count.
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: .registry), now: .seconds(4))
-        #expect(filled.contains(.settled(key(0), .demand, resident: true, source: .registry)))
+        #expect(filled.contains(.finished(key(0), .demand, resident: true, source: .registry)))
     }
 
     @Test func whenTheFirstFailsTheSecondGoesOnAlone() {
@@ -398,7 +398,7 @@ import Testing
         #expect(scheduler.handle(.tick, now: .seconds(1)).isEmpty)
         #expect(plans(scheduler.handle(.tick, now: .seconds(2))).map(\.source) == [peer("slow")])
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("slow")), now: .seconds(2))
-        #expect(filled.contains(.settled(key(0), .demand, resident: true, source: peer("slow"))))
+        #expect(filled.contains(.finished(key(0), .demand, resident: true, source: peer("slow"))))
         #expect(filled.contains(.cancel(range: 1)))
     }
 
@@ -419,7 +419,7 @@ import Testing
         _ = miss(&scheduler, 0, [peer("a"), .registry])
         _ = scheduler.handle(.rangeEnded(id: 1, delivered: 0, failure: .transient(retryAfter: nil)), now: .zero)
         let filled = scheduler.handle(.filled(key(0), .resident, errno: 0, from: peer("a")), now: .zero)
-        #expect(filled == [.settled(key(0), .demand, resident: true, source: peer("a"))])
+        #expect(filled == [.finished(key(0), .demand, resident: true, source: peer("a"))])
         #expect(scheduler.handle(.located([LocatedChunk(key(0), [.registry])]), now: .zero).isEmpty)
         #expect(scheduler.isIdle)
     }

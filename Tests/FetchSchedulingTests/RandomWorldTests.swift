@@ -46,7 +46,7 @@ import Testing
                     #expect(!plan.chunks.isEmpty)
                     ranges.append(plan)
                 case .fail(let key, _, _): waiting[key] = nil
-                case .settled(let key, _, let resident, _): if resident { waiting[key] = nil }
+                case .finished(let key, _, let resident, _): if resident { waiting[key] = nil }
                 case .evict: evictionsRequested = true
                 case .outrun: break
                 case .cancel(let id): cancelled.insert(id)

@@ -352,7 +352,7 @@ import Testing
         #expect(scheduler.rangesInFlight == 8)
         let end = send(
             .filled(ChunkKey(slow, 5), .resident, errno: 0, from: asked.last), to: &scheduler, at: .seconds(24))
-        #expect(end.last == .settled(ChunkKey(slow, 5), .demand, resident: true, source: asked.last))
+        #expect(end.last == .finished(ChunkKey(slow, 5), .demand, resident: true, source: asked.last))
     }
 
     @Test func aRepositoryThatFailedIsAskedAgainWhileAnotherSaysNothing() {

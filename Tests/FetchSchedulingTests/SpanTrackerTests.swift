@@ -44,7 +44,7 @@ import Testing
         #expect(carried != nil)
         tracker.filled(
             key, result: "resident", isResident: true, source: "registry/r", bytes: 9, arrived: at(20), now: at(22))
-        let ended = tracker.settled(key, isResident: true, source: "registry/r", now: at(22))
+        let ended = tracker.finished(key, isResident: true, source: "registry/r", now: at(22))
         #expect(ended.count == 1 && tracker.isIdle)
         #expect(
             lines(try #require(ended.first)) == [
@@ -52,7 +52,7 @@ import Testing
             ])
         // The request goes on, but no trace follows it any more.
         tracker.ended(range: 1, delivered: 1, result: nil, isError: false, now: at(30))
-        let again = tracker.settled(key, isResident: true, source: nil, now: at(30))
+        let again = tracker.finished(key, isResident: true, source: nil, now: at(30))
         #expect(again.isEmpty)
     }
 
@@ -68,7 +68,7 @@ import Testing
             key, result: "mismatch", isResident: false, source: "peer/b", bytes: 9, arrived: at(60), now: at(61))
         tracker.filled(
             key, result: "resident", isResident: true, source: "registry/r", bytes: 9, arrived: at(70), now: at(71))
-        let all = tracker.settled(key, isResident: true, source: "registry/r", now: at(71))
+        let all = tracker.finished(key, isResident: true, source: "registry/r", now: at(71))
         let ended = try #require(all.first)
         #expect(
             lines(ended) == [
@@ -100,7 +100,7 @@ import Testing
         let carried = tracker.fetch(plan(1, .registry, 4..<9), source: "registry/r", now: at(1))
         let sent = try #require(carried)
         tracker.ended(range: 1, delivered: 0, result: "timeout", isError: true, now: at(9))
-        let ended = [key, other].flatMap { tracker.settled($0, isResident: false, source: nil, now: at(10)) }
+        let ended = [key, other].flatMap { tracker.finished($0, isResident: false, source: nil, now: at(10)) }
         let asks = ended.compactMap { $0.spans.first }
         #expect(ended.first?.trace == sent.trace && asks.first?.id == sent.span && ended.last?.trace != sent.trace)
         #expect(
@@ -125,7 +125,7 @@ import Testing
         tracker.begin(key, subject, within: nil, now: at(0))
         tracker.copy(key, now: at(1))
         tracker.filled(key, result: "resident", isResident: true, source: "disk", bytes: 9, arrived: nil, now: at(3))
-        let all = tracker.settled(key, isResident: true, source: "disk", now: at(3))
+        let all = tracker.finished(key, isResident: true, source: "disk", now: at(3))
         let ended = try #require(all.first)
         #expect(lines(ended) == ["  ask disk delivered 1-3", "miss disk resident 0-3"])
     }
@@ -137,7 +137,7 @@ import Testing
             _ = tracker.fetch(plan(id, .registry), source: "registry/r", now: at(1))
             tracker.ended(range: id, delivered: 0, result: "reset", isError: true, now: at(2))
         }
-        let ended = tracker.settled(key, isResident: false, source: nil, now: at(3))
+        let ended = tracker.finished(key, isResident: false, source: nil, now: at(3))
         #expect(ended.count == SpanTracker.maxWishes)
         #expect(ended.allSatisfy { $0.spans.count == SpanTracker.maxSpans + 1 })
     }

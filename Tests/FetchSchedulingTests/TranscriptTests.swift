@@ -39,10 +39,10 @@ import Testing
                 3 ms: miss b1.1
                   → hasten 2
                 4 ms: filled b1.0: resident
-                  → settled b1.0 (demand): resident from registry
+                  → finished b1.0 (demand): resident from registry
                 5 ms: range 1 ended after 1
                 6 ms: filled b1.1: resident
-                  → settled b1.1 (demand): resident from registry
+                  → finished b1.1 (demand): resident from registry
                 """)
     }
 
@@ -78,13 +78,13 @@ import Testing
                 20 ms: filled b1.3: mismatch
                   → quarantined registry for b1.3
                   → fail b1.3 with errno 5: mismatch
-                  → settled b1.3 (demand): not had
+                  → finished b1.3 (demand): not had
                 21 ms: range 2 ended after 1
                 100 ms: miss b1.3
                   → locate b1.3
                 100 ms: located b1.3: registry
                   → fail b1.3 with errno 5: quarantined
-                  → settled b1.3 (demand): not had
+                  → finished b1.3 (demand): not had
                 110 ms: miss b1.4
                   → locate b1.4
                 110 ms: located b1.4: registry
@@ -92,14 +92,14 @@ import Testing
                 120 ms: want b1.5 as background
                   → locate b1.5
                 120 ms: located b1.5: registry
-                  → settled b1.5 (background): not had
+                  → finished b1.5 (background): not had
                 1100 ms: miss b1.3
                   → locate b1.3
                 1100 ms: located b1.3: registry
                   → fetch 4: b1 chunks 3..<4 from registry for demand
                 1110 ms: filled b1.3: resident
                   → released b1
-                  → settled b1.3 (demand): resident from registry
+                  → finished b1.3 (demand): resident from registry
                 """)
     }
 
@@ -120,10 +120,10 @@ import Testing
                   → fetch 1: b1 chunks 0..<1 from registry for demand
                 1 ms: miss b2.0
                 9 ms: filled b1.0: resident
-                  → settled b1.0 (demand): resident from registry
+                  → finished b1.0 (demand): resident from registry
                   → copy b1.0 to b2.0
                 10 ms: filled b2.0: resident
-                  → settled b2.0 (demand): resident from local(b1.0)
+                  → finished b2.0 (demand): resident from local(b1.0)
                 """)
     }
 
@@ -148,7 +148,7 @@ import Testing
                   → fetch 2: b1 chunks 0..<1 from registry for demand
                 4 ms: filled b1.0: writeFailed errno 28
                   → fail b1.0 with errno 28: noSpace
-                  → settled b1.0 (demand): not had
+                  → finished b1.0 (demand): not had
                 """)
     }
 }

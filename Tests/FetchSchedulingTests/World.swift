@@ -84,8 +84,8 @@ struct Transcript {
         case .cancel(let range): "cancel \(range)"
         case .hasten(let range): "hasten \(range)"
         case .fail(let key, let refusal, let reason): "fail \(key) with errno \(refusal.rawValue): \(reason)"
-        case .settled(let key, let rank, let resident, let source):
-            "settled \(key) (\(rank)): " + (resident ? "resident" : "not had")
+        case .finished(let key, let rank, let resident, let source):
+            "finished \(key) (\(rank)): " + (resident ? "resident" : "not had")
                 + (source.map { " from \($0)" } ?? "")
         case .quarantined(let key, let source): "quarantined \(source) for \(key)"
         case .released(let blob): "released \(blob)"

@@ -127,7 +127,7 @@ extension FetchScheduler {
                 noteGood(key)
             }
             endOthers(key, state, cameFrom: source)
-            settle(key, resident: true, from: source)
+            finish(key, resident: true, from: source)
         case .mismatch: judgeMismatch(key, state, from, isPastCaches: false, now)
         case .writeFailed: noteWriteFailed(key, state, errno)
         // For a copy, the chunk to copy from was evicted. For a fill, the blob is gone.
@@ -256,7 +256,7 @@ extension FetchScheduler {
         }
         if let loss: Loss = Self.loss(reason, state) { losses.note(key, loss, now: clock) }
         if state.rank == .demand { out.append(.fail(key, state.refusal, reason)) }
-        settle(key, resident: false)
+        finish(key, resident: false)
     }
 
     /// What a failure says about the chunk's sources; nil when it has another cause.
@@ -269,11 +269,11 @@ extension FetchScheduler {
         }
     }
 
-    private mutating func settle(_ key: ChunkKey, resident: Bool, from source: FetchSource? = nil) {
+    private mutating func finish(_ key: ChunkKey, resident: Bool, from source: FetchSource? = nil) {
         guard let state = states.removeValue(forKey: key) else { return }
         counts[state.rank.rawValue] -= 1
         if state.isSlow { slowReaders -= 1 }
-        out.append(.settled(key, state.rank, resident: resident, source: resident ? source : nil))
+        out.append(.finished(key, state.rank, resident: resident, source: resident ? source : nil))
         leaveFlight(key, resident: resident)
     }
 
@@ -339,7 +339,7 @@ extension FetchScheduler {
     mutating func dropEverything() {
         for id in ranges.keys.sorted() { cancel(id) }
         for (key, state) in states.sorted(by: { $0.key < $1.key }) {
-            out.append(.settled(key, state.rank, resident: false, source: nil))
+            out.append(.finished(key, state.rank, resident: false, source: nil))
         }
         states.removeAll()
         for rank in queues.indices { (queues[rank], parked[rank]) = ([:], [:]) }

@@ -128,7 +128,7 @@ extension FetchScheduler {
         return true
     }
 
-    /// Takes a settled chunk out of its flight. If it is resident, all with the same bytes copy it. Otherwise they wait
+    /// Takes a finished chunk out of its flight. If it is resident, all with the same bytes copy it. Otherwise they wait
     /// for another one of them.
     mutating func leaveFlight(_ key: ChunkKey, resident: Bool) {
         guard let digest = digest(of: key), var flight = flights[digest] else { return }

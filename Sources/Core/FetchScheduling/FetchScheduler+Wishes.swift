@@ -27,7 +27,7 @@ extension FetchScheduler {
         }
         let hasRoom: Bool = (rank == .relayed ? pendingRelayed : pendingSpeculative) < limits.otherChunks
         guard let layout = layouts[key.blob], layout.index.count > key.chunk, hasRoom else {
-            out.append(.settled(key, rank, resident: false, source: nil))
+            out.append(.finished(key, rank, resident: false, source: nil))
             return
         }
         add(key, rank, repair: repair, layout, now)
@@ -74,7 +74,7 @@ extension FetchScheduler {
     }
 
     /// A reader came for a chunk that is on its way. It waits for that range, unless many bytes come before the chunk.
-    /// Then it gets a range of its own, and the one that brings the chunk first settles it.
+    /// Then it gets a range of its own, and the one that brings the chunk first finishes it.
     private mutating func join(_ key: ChunkKey, _ id: UInt64, _ now: Duration) {
         ranges[id]?.isJoined = true
         armHedge(key, now)

@@ -7,7 +7,7 @@ import DequeModule
 /// A value that does no I/O and asks no clock: events go in with the time, directives come out, and the shell performs
 /// them in order. Times are durations since any fixed moment of a monotonic clock. One user at a time.
 ///
-/// A chunk lives in `states` from the first wish to its end (`settled`):
+/// A chunk lives in `states` from the first wish to its end (`finished`):
 /// `locating → queued ⇄ waiting → copying | fetching → gone`, and `following` while another chunk of the same digest is
 /// on its way. So shared content is fetched once, even when two images ask in the same instant (`Flight`).
 package struct FetchScheduler {
@@ -59,7 +59,7 @@ package struct FetchScheduler {
         /// Deny the readers of this chunk.
         case fail(ChunkKey, GateProtocol.Refusal, FailureReason)
         /// The chunk has left the scheduler. `resident` is false when no source could give it.
-        case settled(ChunkKey, FetchRank, resident: Bool, source: FetchSource?)
+        case finished(ChunkKey, FetchRank, resident: Bool, source: FetchSource?)
         /// A source sent wrong bytes. A registry is reported only when it did so twice. Reported once per chunk. Ask
         /// such a peer for nothing more.
         case quarantined(ChunkKey, FetchSource)
@@ -267,18 +267,18 @@ package struct FetchScheduler {
 
     package func isRegistered(_ blob: BlobID) -> Bool { layouts[blob] != nil }
 
-    /// The number of readers' chunks that are not settled.
+    /// The number of readers' chunks that are not finished.
     package var pendingDemand: Int { counts[FetchRank.demand.rawValue] }
-    /// The number of readers' chunks that are not settled and have not waited for long. Hydration rests while there are
+    /// The number of readers' chunks that are not finished and have not waited for long. Hydration rests while there are
     /// any. Readers of a registry that hangs do not make the images of others wait.
     package var urgentDemand: Int { pendingDemand - slowReaders }
-    /// The number of chunks for read-ahead, traces and background work that are not settled.
+    /// The number of chunks for read-ahead, traces and background work that are not finished.
     package var pendingSpeculative: Int {
         counts[FetchRank.readAhead.rawValue] + pendingReplay + pendingBackground
     }
-    /// The number of chunks of access traces that are not settled.
+    /// The number of chunks of access traces that are not finished.
     package var pendingReplay: Int { counts[FetchRank.replay.rawValue] }
-    /// The number of chunks for other nodes that are not settled.
+    /// The number of chunks for other nodes that are not finished.
     package var pendingRelayed: Int { counts[FetchRank.relayed.rawValue] }
     package var pendingBackground: Int { counts[FetchRank.background.rawValue] }
     package var rangesInFlight: Int { ranges.count }

@@ -24,7 +24,8 @@ import RegistryClient
 import Settings
 import Telemetry
 
-/// All parts of chunkd. It is made from settings, and runs until it is told to stop.
+/// All parts of chunkd. `init` makes and connects them. `run` starts the agent's main loop, `FetchEngine.run`, on a
+/// thread of its own, and then the servers and background tasks, until `stop`.
 package final class AgentRuntime: Sendable {
     /// The configuration of one agent. Tests make their own.
     package struct Configuration: Sendable {
@@ -57,6 +58,8 @@ package final class AgentRuntime: Sendable {
     let images: ImageService
     let gate: GateClient
     private let fetchQueue = FetchEventQueue()
+    /// The engine is made on the thread that owns it.
+    private let makeFetchEngine: @Sendable () -> FetchEngine
     let registry: RegistryClient
     private let buckets: BucketOrigin
     private let decoders: DecodePool
@@ -198,13 +201,12 @@ package final class AgentRuntime: Sendable {
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans, services: services)
-        try Thread.start("fetch", stackSize: 512 << 10) { [decoders, table = images.table] in
+        makeFetchEngine = { [decoders, table = images.table] in
             FetchEngine(
                 fetching, fetchQueue: fetchQueue, sources: sources, catalogue: catalogue, arena: arena,
                 decoders: decoders, spans: spans, metrics: metrics, logger: logger,
-                mayCopy: { await table.mayCopy(from: $0, to: $1) }
-            ).run()
-        }.detach()
+                mayCopy: { await table.mayCopy(from: $0, to: $1) })
+        }
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")
     }
 
@@ -234,6 +236,7 @@ package final class AgentRuntime: Sendable {
 
     /// Runs until `stop`. Throws when another agent has the gate or the control socket.
     package func run() async throws {
+        try Thread.start("fetch", stackSize: 512 << 10) { [makeFetchEngine] in makeFetchEngine().run() }.detach()
         do {
             try await serve()
         } catch {
@@ -384,7 +387,7 @@ package final class AgentRuntime: Sendable {
         await cluster?.leave()
         await cluster?.stop()
         gate.stop()
-        fetchQueue.post(.stop)
+        fetchQueue.stop()
         await registry.shutDown()
         decoders.stop()
         disk.stop()

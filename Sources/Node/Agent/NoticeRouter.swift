@@ -56,7 +56,7 @@ struct NoticeRouter: Sendable {
                         .evictionEnded(registry.dropTemporaryCopies() ? true : await images.space.makeRoom()))
                 }
             case .unattached(let handle): Task { await images.sync.restoreImage(withHandle: handle) }
-            case .undescribed(let blob): Task { await images.sync.reopenImages(with: blob) }
+            case .unregistered(let blob): Task { await images.sync.reopenImages(with: blob) }
             }
         }
     }

@@ -175,7 +175,7 @@ import Zstandard
 
         let frame = try #require(try theirs.receive(limit: GateProtocol.maxFrameSize))
         guard case (.fill(let at, let slot, _, _), _) = try GateProtocol.decodeRequest(frame.bytes),
-            case .rangeEnded(7, 1, let end) = results.take(until: .now.adding(milliseconds: 10_000)).first
+            case .result(.rangeEnded(7, 1, let end)) = results.take(until: .now.adding(milliseconds: 10_000)).first
         else {
             Issue.record("expected a fill, then the end of the range")
             return
@@ -235,7 +235,8 @@ import Zstandard
         #expect(filled == [0, 1, 3])
         var events = results.take(until: .now.adding(milliseconds: 30_000))
         if events.count < 2 { events += results.take(until: .now.adding(milliseconds: 30_000)) }
-        guard case .undecodable(ChunkKey(blob, 2), plan)? = events.first, case .rangeEnded(7, 4, _)? = events.last
+        guard case .result(.undecodable(ChunkKey(blob, 2), plan))? = events.first,
+            case .result(.rangeEnded(7, 4, _))? = events.last
         else {
             Issue.record("expected the bad frame, then the end of the range")
             return
@@ -255,7 +256,7 @@ import Zstandard
         misses.noteMiss(key, of: blobTable[key.blob], now: .seconds(4))
         let answers = [0, 4, 5, 6, 10].map { misses.needsExtension(outage, scheduler, now: .seconds($0)) }
         #expect(answers == [false, false, true, false, true])
-        misses.noteSettled(key, of: blobTable[key.blob], true, .registry, sources, now: .seconds(11))
+        misses.noteFinished(key, of: blobTable[key.blob], true, .registry, sources, now: .seconds(11))
         #expect(misses.nextCheck == nil)
     }
 
@@ -294,7 +295,7 @@ import Zstandard
         #expect(bulk.batch(of: 0, blobTable, scheduler, Recordings(), now: .seconds(1))?.keys == keys(blob, 1, 3))
         for (chunk, isResident) in [(1, true), (3, false)] {
             #expect(outcome.withLock { $0 == nil })
-            bulk.noteSettled(ChunkKey(blob, chunk), isResident, .registry, blobTable, now: .seconds(2))
+            bulk.noteFinished(ChunkKey(blob, chunk), isResident, .registry, blobTable, now: .seconds(2))
             bulk.endFinished(blobTable, now: .seconds(2))
         }
         let result = try #require(outcome.withLock { $0 })
@@ -394,10 +395,10 @@ import Zstandard
         let answers = Mutex<[Set<Int>]>([])
         var repairs = Repairs()
         repairs.add([1, 2], of: BlobID(0)) { repaired in answers.withLock { $0.append(repaired) } }
-        repairs.noteSettled(ChunkKey(BlobID(1), 2), true)
-        repairs.noteSettled(ChunkKey(BlobID(0), 1), true)
+        repairs.noteFinished(ChunkKey(BlobID(1), 2), true)
+        repairs.noteFinished(ChunkKey(BlobID(0), 1), true)
         #expect(answers.withLock { $0.isEmpty })
-        repairs.noteSettled(ChunkKey(BlobID(0), 2), false)
+        repairs.noteFinished(ChunkKey(BlobID(0), 2), false)
         repairs.abandon()
         #expect(answers.withLock { $0 } == [[1]])
     }

@@ -4,7 +4,7 @@ import ChunkCore
 ///
 /// A value without a clock: its user reports events with their times, and gets the spans that have ended. It decides
 /// nothing, and ignores chunks and requests that it does not follow. It is as large as the scheduler's state at most,
-/// since a chunk is followed from its miss, or a peer's request, until it is settled. Use it from one thread at a time.
+/// since a chunk is followed from its miss, or a peer's request, until it is finished. Use it from one thread at a time.
 package struct SpanTracker {
     /// Spans of one trace that have ended.
     package struct Ended: Equatable, Sendable {
@@ -168,7 +168,7 @@ package struct SpanTracker {
     }
 
     /// Notes that the chunk is resident, or is not fetched any more.
-    package mutating func settled(_ key: ChunkKey, isResident: Bool, source: String?, now: Duration) -> [Ended] {
+    package mutating func finished(_ key: ChunkKey, isResident: Bool, source: String?, now: Duration) -> [Ended] {
         finish(key, result: isResident ? "resident" : "given_up", isResident: isResident, source: source, now: now) {
             _ in true
         }

@@ -61,7 +61,7 @@ package struct BulkJob {
     /// Next chunk to look at: the `offset`-th of a portion.
     var portion = 0
     var offset = 0
-    /// Chunks that were asked for and are not settled.
+    /// Chunks that were asked for and are not finished.
     var outstanding: Set<ChunkKey> = []
     var outcome = Outcome()
     var hydrationWindow: HydrationWindow = HydrationWindow()

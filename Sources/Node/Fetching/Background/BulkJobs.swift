@@ -236,7 +236,7 @@ struct BulkJobs {
         return (next.keys, kind.rank)
     }
 
-    mutating func noteSettled(
+    mutating func noteFinished(
         _ key: ChunkKey, _ resident: Bool, _ source: FetchSource?, _ blobTable: FetchBlobTable, now: Duration
     ) {
         retained.remove(key)

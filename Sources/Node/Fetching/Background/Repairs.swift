@@ -15,7 +15,7 @@ struct Repairs {
         repairs.append(Repair(blob: blob, outstanding: Set(chunks), completion: completion))
     }
 
-    mutating func noteSettled(_ key: ChunkKey, _ resident: Bool) {
+    mutating func noteFinished(_ key: ChunkKey, _ resident: Bool) {
         for number in repairs.indices.reversed() where repairs[number].blob == key.blob {
             guard repairs[number].outstanding.remove(key.chunk) != nil else { continue }
             if resident { repairs[number].repaired.insert(key.chunk) }

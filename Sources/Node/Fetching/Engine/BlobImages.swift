@@ -6,7 +6,7 @@ import OCISpec
 /// The images that have one blob, and their repositories.
 ///
 /// Thousands of images may share a base layer, so no operation visits all of them. Images that are alike for the choice
-/// of a source form a group, for which its newest image stands.
+/// of a source variant a group, for which its newest image stands.
 struct BlobImages {
     struct Repository: Hashable {
         let origin: Origin
@@ -38,8 +38,8 @@ struct BlobImages {
         var rank: Int { (isMounted ? 0 : 2) + (isStream ? 1 : 0) }
     }
 
-    /// One form in which registries store the blob, such as one compression of a layer.
-    private struct Form {
+    /// One way in which registries store the blob, such as one compression of a layer.
+    private struct Variant {
         /// The serial numbers of its images, ascending.
         var images: [Int] = []
         /// The repositories that were named for it.
@@ -62,25 +62,25 @@ struct BlobImages {
     /// The serial numbers of each group's images, ascending.
     private var groups: [Group: [Int]] = [:]
     /// By the digest of the stored blob.
-    private var forms: [Digest: Form] = [:]
+    private var variants: [Digest: Variant] = [:]
     /// The description from the newest image. All images cut the blob into the same chunks.
     private(set) var description: BlobDescription?
 
     /// The number of images that `sources` visits.
     var groupCount: Int { groups.count }
-    var storedDigests: [Digest] { forms.keys.sorted() }
+    var storedDigests: [Digest] { variants.keys.sorted() }
 
-    func hasForm(_ stored: Digest) -> Bool { forms[stored] != nil }
+    func hasVariant(_ stored: Digest) -> Bool { variants[stored] != nil }
 
     /// The digest of the stored blob that is requested under this number; nil if the number is not in use for this blob.
     func storedDigest(at origin: Origin) -> Digest? {
-        forms.first { $0.value.origins.contains(origin) }?.key
+        variants.first { $0.value.origins.contains(origin) }?.key
             ?? pulls.first { $0.origin == origin }?.blob.stored.digest
     }
 
     /// The newest image with the same stored blob, if its description contradicts a new image's.
     func image(contradicting new: BlobDescription) -> Image? {
-        guard serials[new.manifest] == nil, let serial = forms[new.stored.digest]?.images.last else { return nil }
+        guard serials[new.manifest] == nil, let serial = variants[new.stored.digest]?.images.last else { return nil }
         return images[serial].flatMap { $0.given.agrees(with: new) ? nil : $0 }
     }
 
@@ -90,13 +90,13 @@ struct BlobImages {
     mutating func add(_ new: Image) {
         var image: Image = new
         let stored: Digest = image.given.stored.digest
-        if let other: Image = forms[stored]?.images.last.flatMap({ images[$0] }) {
+        if let other: Image = variants[stored]?.images.last.flatMap({ images[$0] }) {
             image.given = image.given.sharingLayout(with: other.given)
         }
         nextSerial += 1
-        // The form comes first, so that it outlives the image that is replaced.
-        forms[stored, default: Form()].images.append(nextSerial)
-        forms[stored]?.origins.formUnion(image.repositories.map(\.origin))
+        // The variant comes first, so that it outlives the image that is replaced.
+        variants[stored, default: Variant()].images.append(nextSerial)
+        variants[stored]?.origins.formUnion(image.repositories.map(\.origin))
         remove(image.manifest)
         (images[nextSerial], serials[image.manifest]) = (image, nextSerial)
         groups[image.group, default: []].append(nextSerial)
@@ -105,18 +105,19 @@ struct BlobImages {
 
     /// Adds a repository that has a stored blob for any image. It displaces the oldest. Returns whether it is new.
     mutating func addFallback(_ origin: Origin, for stored: Digest) -> Bool {
-        guard let known: [Origin] = forms[stored]?.fallbacks else { return false }
-        forms[stored]?.fallbacks = [origin] + known.filter { $0 != origin }.prefix(Catalogue.maxSourcesPerLayer - 1)
-        forms[stored]?.origins.insert(origin)
+        guard let known: [Origin] = variants[stored]?.fallbacks else { return false }
+        variants[stored]?.fallbacks = [origin] + known.filter { $0 != origin }.prefix(Catalogue.maxSourcesPerLayer - 1)
+        variants[stored]?.origins.insert(origin)
         return !known.contains(origin)
     }
 
     /// Forgets the repositories that only removed images have named, and returns the others. It visits all images.
     mutating func pruneOrigins() -> Set<Origin> {
         var all = Set(pulls.map(\.origin))
-        for (stored, form) in forms {
-            let named: [Origin] = form.images.flatMap { images[$0]?.repositories ?? [] }.map(\.origin) + form.fallbacks
-            forms[stored]?.origins = Set(named)
+        for (stored, variant) in variants {
+            let named: [Origin] =
+                variant.images.flatMap { images[$0]?.repositories ?? [] }.map(\.origin) + variant.fallbacks
+            variants[stored]?.origins = Set(named)
             all.formUnion(named)
         }
         return all
@@ -127,8 +128,8 @@ struct BlobImages {
         else { return }
         leave(image.group, serial)
         let stored = image.given.stored.digest
-        forms[stored]?.images.removeSorted(serial)
-        if forms[stored]?.images.isEmpty == true { forms[stored] = nil }
+        variants[stored]?.images.removeSorted(serial)
+        if variants[stored]?.images.isEmpty == true { variants[stored] = nil }
         updateDescription()
     }
 
@@ -161,7 +162,7 @@ struct BlobImages {
     }
 
     private mutating func updateDescription() {
-        description = forms.values.compactMap(\.images.last).max().flatMap { images[$0] }?.description
+        description = variants.values.compactMap(\.images.last).max().flatMap { images[$0] }?.description
     }
 
     // MARK: - Sources
@@ -170,7 +171,7 @@ struct BlobImages {
     ///
     /// Each comes with the description from an image that names it. Images that its registry has confirmed go before
     /// others, so an image with a wrong manifest causes wrong requests only to its own repositories. Among equals,
-    /// `Group.rank` decides, then the newest image. A fallback counts as named, unconfirmed, by all images of its form.
+    /// `Group.rank` decides, then the newest image. A fallback counts as named, unconfirmed, by all images of its variant.
     /// The repositories of `pulls` count as confirmed.
     var sources: [(origin: BlobOrigin, description: BlobDescription)] {
         var leaders: [(serial: Int, group: Group, image: Image)] = []
@@ -178,7 +179,7 @@ struct BlobImages {
             if let serial = members.last, let image = images[serial] { leaders.append((serial, group, image)) }
         }
         leaders.sort { $0.serial > $1.serial }
-        var bestOfForm = Dictionary(leaders.indices.map { (leaders[$0].image.given.stored.digest, $0) }) {
+        var bestOfVariant = Dictionary(leaders.indices.map { (leaders[$0].image.given.stored.digest, $0) }) {
             leaders[$1].group.rank < leaders[$0].group.rank ? $1 : $0
         }
         var order: [Origin] = []
@@ -200,8 +201,8 @@ struct BlobImages {
         for (number, leader) in leaders.enumerated() {
             for entry in leader.group.repositories { offer(entry.origin, isProven: entry.isProven, from: number) }
             let stored = leader.image.given.stored.digest
-            guard let best = bestOfForm.removeValue(forKey: stored) else { continue }
-            for origin in forms[stored]?.fallbacks ?? [] { offer(origin, isProven: false, from: best) }
+            guard let best = bestOfVariant.removeValue(forKey: stored) else { continue }
+            for origin in variants[stored]?.fallbacks ?? [] { offer(origin, isProven: false, from: best) }
         }
         let named: [(origin: BlobOrigin, description: BlobDescription)] = order.compactMap { origin in
             guard let (leader, isProven, isMounted) = found[origin] else { return nil }

@@ -16,10 +16,3 @@ package struct BlobProgress: Sendable {
 
     package func isResident(_ chunk: Int) -> Bool { FetchBlobTable.Entry.isSet(chunk, residency) }
 }
-
-extension FetchEngine {
-    /// Leaves out the blobs of a recording, since nothing may be fetched before its readers ask.
-    func progress(of keys: [BlobKey]) -> [BlobProgress] {
-        keys.compactMap(blobTable.existing).filter { !recordings.covers($0) }.compactMap { BlobProgress(blobTable[$0]) }
-    }
-}

@@ -15,8 +15,26 @@ struct ChunkLocator: Sendable {
     let metrics: AgentMetrics
     let mayCopy: CopyCheck
 
+    /// Searches the catalogue in a task, and posts `located` when `earlier` has ended too. Chunks of a blob without a
+    /// description are left out.
+    func startSearch(
+        for keys: [ChunkKey], in blobTable: FetchBlobTable, after earlier: Task<Void, Never>?, results: FetchEventQueue
+    ) {
+        let chunks: [(key: ChunkKey, blob: BlobKey, digest: Digest)] = keys.compactMap { key in
+            guard let description = blobTable[key.blob].description else { return nil }
+            return (key, blobTable[key.blob].key, description.layout.index[key.chunk].digest)
+        }
+        Task {
+            let found = await locations(of: chunks)
+            await earlier?.value
+            results.post(.located(found))
+        }
+    }
+
     /// Asks the catalogue for other locations of these chunks, from which they may be copied.
-    func locations(of chunks: [(key: ChunkKey, blob: BlobKey, digest: Digest)]) async -> [(ChunkKey, [ChunkLocation])] {
+    func locations(
+        of chunks: [(key: ChunkKey, blob: BlobKey, digest: Digest)]
+    ) async -> [(key: ChunkKey, locations: [ChunkLocation])] {
         var found: [[ChunkLocation]] = []
         do throws(CatalogueError) { found = try await catalogue.locations(of: chunks.map(\.digest)) } catch {
             // The error can be ignored: the registry still has the chunks.

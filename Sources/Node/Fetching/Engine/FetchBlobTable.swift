@@ -26,6 +26,14 @@ package struct BlobAttachment: Sendable {
 
 /// All blobs that the engine knows, by its own numbers. The engine's thread is the only user.
 struct FetchBlobTable {
+    /// Whether a blob has a description, without which it cannot be fetched.
+    enum Registration {
+        case awaited
+        /// None could be found.
+        case refused
+        case done
+    }
+
     struct Entry {
         let id: BlobID
         let key: BlobKey
@@ -47,12 +55,12 @@ struct FetchBlobTable {
         /// Whether no description could be found. Readers then get an error at once.
         var isRefused = false
         /// Misses that came before the description.
-        var waiting: [Int] = []
+        var parkedMisses: [Int] = []
         /// Chunks that peers asked this node to fetch before the gate had opened the blob.
         var earlyRelays: Set<Int> = []
         /// Misses before the first lookup of sources; nil after it. Their read-ahead waits for it, since what suits a
         /// distant registry is waste when peers deliver.
-        var earlyMisses: [Int]? = []
+        private var earlyMisses: [Int]? = []
         /// Chunks that an access trace names, as bits like those of `residency`. They start no read-ahead: the trace
         /// names the next chunks itself, and knows where files end.
         var traced: [UInt8] = []
@@ -65,6 +73,19 @@ struct FetchBlobTable {
         private static let maxSurprises: Int = 16
 
         init(id: BlobID, key: BlobKey) { (self.id, self.key) = (id, key) }
+
+        var registration: Registration {
+            if isRefused { return .refused }
+            return description == nil ? .awaited : .done
+        }
+
+        /// Whether neither an image nor the gate has the blob.
+        var isUnused: Bool { description == nil && handle == nil }
+
+        /// The description by which the blob is read from a source.
+        func description(at source: FetchSource) -> BlobDescription? {
+            source.origin.flatMap { knownDescriptions[$0] } ?? description
+        }
 
         func isResident(_ chunk: Int) -> Bool { Self.isSet(chunk, residency) }
         var isComplete: Bool { handle != nil && residency.reduce(0) { $0 + $1.nonzeroBitCount } >= chunkCount }
@@ -97,6 +118,16 @@ struct FetchBlobTable {
         func isLikely(_ guess: Int, after chunk: Int) -> Bool {
             !learned.chunks.contains(chunk) || learned.chunks.contains(guess)
         }
+
+        /// Keeps a miss for `takeDeferredReadAhead`. False after the blob's first lookup of sources.
+        mutating func deferReadAhead(after chunk: Int) -> Bool {
+            guard earlyMisses != nil else { return false }
+            earlyMisses?.append(chunk)
+            return true
+        }
+
+        /// Notes a lookup of sources, and returns the misses whose read-ahead has waited for it.
+        mutating func takeDeferredReadAhead() -> [Int] { earlyMisses.take() ?? [] }
 
         /// Notes an access, and returns the chunks that its reader will want next.
         mutating func readAhead(
@@ -198,12 +229,22 @@ struct FetchBlobTable {
     func id(ofHandle handle: UInt32) -> BlobID? { byHandle[handle] }
     func ids(storedAs digest: Digest) -> Set<BlobID> { byStored[digest] }
 
-    /// Changes the images of a blob. Returns the digests of the forms that are new to it.
+    /// The gate's name for a chunk; nil unless its blob is attached.
+    func address(of key: ChunkKey) -> GateProtocol.ChunkAddress? {
+        self[key.blob].handle.map { GateProtocol.ChunkAddress(blob: $0, chunk: UInt32(key.chunk)) }
+    }
+
+    /// Nil unless the chunk is resident.
+    func address(ofResident chunk: Int, in blob: BlobKey) -> GateProtocol.ChunkAddress? {
+        existing(blob).flatMap { self[$0].address(ofResident: chunk) }
+    }
+
+    /// Changes the images of a blob. Returns the digests of the variants that are new to it.
     @discardableResult
     mutating func changeImages(of id: BlobID, _ body: (inout Entry) -> Void) -> [Digest] {
         let before: [Digest] = self[id].images.storedDigests
         body(&self[id])
-        for stored in before where !self[id].images.hasForm(stored) { byStored.set(id, at: stored, isMember: false) }
+        for stored in before where !self[id].images.hasVariant(stored) { byStored.set(id, at: stored, isMember: false) }
         return self[id].images.storedDigests.filter { byStored.set(id, at: $0, isMember: true) }
     }
 
@@ -248,7 +289,7 @@ struct FetchBlobTable {
         orphanCount = 0
         for id in ids {
             self[id].forgetHandle()
-            self[id].waiting = []
+            self[id].parkedMisses = []
         }
     }
 

@@ -8,10 +8,35 @@ import Logging
 import OCISpec
 import Telemetry
 
-/// The shell around `FetchScheduler`: it turns the inputs of a `FetchEventQueue` into the scheduler's events, and has
-/// its directives carried out. A miss goes through `noteMiss`, `perform`, `locate`, `fetch` and `noteFilled`.
+/// The agent's read path: it gets each chunk that a blocked reader, another node or a background job wants, and has
+/// chunkgate (the gate) write it.
 ///
-/// Not thread-safe: one thread calls `run`, and owns all state. Bytes never pass through it.
+/// `FetchScheduler` decides what is fetched when and from which source, and does no I/O. The engine is its shell: it
+/// turns inputs into the scheduler's events, and carries out the directives that come back (`perform`).
+///
+/// **Threads.** `AgentRuntime.run` starts one thread that calls `run`. That thread owns all state here, so there are no
+/// locks, and it never waits for the network or the disk. Other threads reach it only through `FetchEventQueue`, whose
+/// inputs it handles in order. Downloads and catalogue lookups run as tasks, and post their results to the same queue.
+/// Bytes never pass through the engine: a download puts them into a slot of shared memory, and sends `fill` to the gate.
+///
+/// **The life of a miss.**
+/// 1. The gate blocks a reader and reports the chunk that it lacks (`noteMiss`).
+/// 2. The blob must be *attached*, which maps the gate's handle to it, and *registered*, which gives its layout and its
+///    repositories. Until then the miss is parked, and a notice asks the agent's image code for what is missing.
+/// 3. The scheduler asks for the chunk's other sources, which are local copies and peers (`locate`, `noteLocated`).
+/// 4. It orders a local `copy`, or the `fetch` of a range of adjacent chunks.
+/// 5. The gate verifies and writes the chunk, releases its readers, and reports the outcome (`noteFilled`).
+/// 6. After a failure the scheduler tries again or elsewhere. If it gives up, the readers get an error (`fail`). Either
+///    way the chunk leaves the scheduler (`noteFinished`).
+///
+/// Read-ahead, background jobs, repairs and other nodes' requests enter at step 3, with a lower rank than a miss.
+///
+/// **Invariants.**
+/// - A miss that has reached the scheduler ends in a written chunk or in `fail`, within the scheduler's deadline. A
+///   parked miss has no deadline here; the gate has its own for every reader.
+/// - Handles and residency are valid for one connection to the gate. When that ends, all misses and downloads are
+///   dropped, and late inputs for it are ignored. The gate sends its misses again on the next connection.
+/// - Every task that waits for a query, a job or a repair is resumed, also when the engine stops.
 package final class FetchEngine {
     package struct Settings: Sendable {
         package var limits: FetchLimits = FetchLimits()
@@ -26,37 +51,42 @@ package final class FetchEngine {
         package init() {}
     }
 
-    /// Interval at which waiting bulk jobs and rate-limited streams are looked at.
+    /// The shortest sleep for the sake of a waiting background job or a rate-limited download.
     private static let pollInterval = Duration.milliseconds(20)
 
     let settings: Settings
     private let fetchQueue: FetchEventQueue
     private let metrics: AgentMetrics
+    private let pendingDemand: Gauge
+    private let pendingSpeculative: Gauge
     private let logger: Logger
     private let start = Monotonic.now
+
+    /// Nil while the gate is not connected.
     private var gate: GateConnection?
-    private(set) var blobTable = FetchBlobTable()
-    private(set) var scheduler: FetchScheduler
-    private let locator: ChunkLocator
-    private var sources: SourceTable
-    private var ranges: RangeRunner
-    private var misses: MissTracker
     private var heartbeat: EngineHeartbeat
-    private(set) var bulk: BulkJobs
-    private var copies = ResidentCopies()
-    private var repairs: Repairs = Repairs()
-    private(set) var recordings: Recordings = Recordings()
-    /// Chunks to be looked up in the catalogue, collected over one turn.
+    private(set) var scheduler: FetchScheduler
+    /// Each blob's handle, resident chunks, images and parked misses.
+    private(set) var blobTable = FetchBlobTable()
+    /// The registries, buckets and peers. An *origin* is the scheduler's number for a repository or a bucket.
+    private(set) var sources: SourceTable
+    /// Changes to the blobs' origins that have not reached the scheduler yet.
+    private var originUpdates = OriginUpdates()
+    private let locator: ChunkLocator
+    /// The chunks whose sources the scheduler has asked for, until the next call of `locate`.
     private var toLocate: [ChunkKey] = []
-    /// Blobs with new images that the scheduler has not been told of. A restart describes a base layer once for each
-    /// of its images, and a turn tells the scheduler only once.
-    private var described: Set<BlobID> = []
-    /// Stored blobs whose further repositories are to be looked up in the catalogue, collected over one turn.
-    private var newForms: Set<Digest> = []
-    /// The number of these lookups that are under way, and the last. Each waits for the one before.
-    private var formLookups: (count: Int, last: Task<Void, Never>?) = (0, nil)
-    /// The number of times in which no refusal is final: see `FetchEventQueue.Input.describing`.
-    private var describing: Int = 0
+    /// The running downloads, and the slots of shared memory.
+    private var ranges: RangeRunner
+    /// Times each miss, for metrics, logs and spans.
+    private var misses: MissTracker
+    /// Background jobs, such as hydration, prefetches and the replay of access traces.
+    private(set) var bulk: BulkJobs
+    /// Copies of resident chunks, with which the gate syncs or deduplicates. The scheduler does not see them.
+    private var copies = ResidentCopies()
+    private var repairs = Repairs()
+    /// The access traces that are being recorded.
+    private(set) var recordings = Recordings()
+    /// Whether a `diskFull` notice awaits its answer.
     private var isEvicting = false
 
     package init(
@@ -69,6 +99,8 @@ package final class FetchEngine {
         self.sources = sources
         self.metrics = metrics
         self.logger = logger
+        pendingDemand = metrics.pending["demand"]
+        pendingSpeculative = metrics.pending["speculative"]
         scheduler = FetchScheduler(limits: settings.limits, seed: Monotonic.now.nanoseconds)
         locator = ChunkLocator(catalogue: catalogue, peers: sources.peers, metrics: metrics, mayCopy: mayCopy)
         ranges = RangeRunner(
@@ -82,217 +114,94 @@ package final class FetchEngine {
     }
 
     /// Monotonic time since the engine's start.
-    private var now: Duration { .nanoseconds(Int64(Monotonic.now.nanoseconds - start.nanoseconds)) }
+    var now: Duration { .nanoseconds(Int64(Monotonic.now.nanoseconds - start.nanoseconds)) }
 
-    /// Handles inputs on the caller's thread until `stop`.
+    // MARK: - The main loop
+
+    /// Runs on the caller's thread until the input `stop`. A turn handles all queued inputs, and only then looks for
+    /// sources, so that chunks which are wanted together are fetched together.
     package func run() {
-        let (demand, speculative): (Gauge, Gauge) = (metrics.pending["demand"], metrics.pending["speculative"])
         while true {
-            let deadline = nextWake().map { wake in
-                Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
-            }
-            let inputs: [FetchEventQueue.Input] = fetchQueue.take(until: deadline)
+            let inputs = fetchQueue.take(until: nextWake())
+            // An input may end a download, so the downloads' progress is reported first.
             for event in ranges.measurements(now: now) { perform(event) }
             for input in inputs {
-                handle(input)
-                if case .stop = input { return }
+                switch input {
+                case .gate(let message): handle(message)
+                case .result(let result): handle(result)
+                case .blob(let change): handle(change)
+                case .origin(let change): handle(change)
+                case .chunks(let request): handle(request)
+                case .control(let command): handle(command)
+                case .query(let answer): answer(self)
+                case .stop: return shutDown()
+                }
             }
-            if let gate, let request = heartbeat.beat(at: now) { gate.send(request) }
-            if let timed = scheduler.nextDeadline, timed <= now { perform(.tick) }
-            tellDescribed()
+            runTimers()
+            flushOriginUpdates()
             locate()
-            scheduler.forget(origins: sources.sweep(&blobTable))
-            if let outage = settings.limits.outage, misses.needsExtension(outage, scheduler, now: now) {
-                gate?.send(outage.request)
-            }
-            runBulk()
-            ranges.chargeInstallments(to: &scheduler, now: now)
-            ranges.restArena(isSchedulerIdle: scheduler.isIdle, now: now)
-            ranges.slots.setDemandPending(scheduler.urgentDemand > 0)
-            demand.set(scheduler.pendingDemand)
-            speculative.set(scheduler.pendingSpeculative)
+            forgetUnusedOrigins()
+            extendGateDeadline()
+            runBulkJobs()
+            maintainRanges()
+            pendingDemand.set(scheduler.pendingDemand)
+            pendingSpeculative.set(scheduler.pendingSpeculative)
         }
     }
 
-    /// The next time at which something is due without a message; nil when nothing is.
-    private func nextWake() -> Duration? {
-        var wake: Duration? = scheduler.nextDeadline
-        func consider(_ time: Duration?) { if let time { wake = min(wake ?? time, time) } }
+    /// The next time at which something is due without an input; nil when nothing is.
+    private func nextWake() -> Monotonic? {
+        var wake = scheduler.nextDeadline
+        func consider(_ time: Duration?) {
+            if let time { wake = min(wake ?? time, time) }
+        }
         if gate != nil { consider(heartbeat.next) }
         consider(ranges.arenaRelease)
         consider(ranges.nextInstallment.map { max($0, now + Self.pollInterval) })
         if settings.limits.outage != nil { consider(misses.nextCheck) }
         if gate != nil { consider(bulk.nextStart.map { max($0, now + Self.pollInterval) }) }
-        return wake
+        guard let wake else { return nil }
+        return Monotonic(nanoseconds: start.nanoseconds + UInt64(max(0, wake / .nanoseconds(1))))
     }
 
-    private func handle(_ input: FetchEventQueue.Input) {
-        switch input {
-        case .gateUp(let connection):
-            gate = connection
-            heartbeat.restart(at: now)
-        case .gateDown: noteGateDown()
-        case .gate(let number, let event): if number == gate?.number { noteGate(event) }
-        case .located(let answers): noteLocated(answers)
-        case .rangeEnded(let id, let delivered, let end): noteRangeEnded(id, delivered, end)
-        case .undecodable(let key, let plan): noteUndecodable(key, plan)
-        case .deltaFailed(let key, let range):
-            misses.spans.spoiled(key, now: SpanRecorder.now)
-            perform(.deltaFailed(key, range: range))
-        case .evictionEnded(let made):
-            isEvicting = false
-            perform(.evictionEnded(made))
-        case .attach(let number, let attachments): if number == gate?.number { attach(attachments) }
-        case .describe(let key, let description, let isMounted): describe(key, description, isMounted: isMounted)
-        case .files(let key, let files):
-            guard let id = blobTable.existing(key) else { return }
-            blobTable[id].files = files
-            blobTable[id].detector?.files = files
-        case .unmounted(let manifest, let keys): change(keys) { $0.noteUnmounted(manifest) }
-        case .removed(let manifest, let keys):
-            change(keys) { $0.remove(manifest) }
-            // The gate has never opened these.
-            for id in keys.compactMap(blobTable.existing)
-            where blobTable[id].description == nil && blobTable[id].handle == nil {
-                forget(id)
-            }
-        case .layerSources(let found): add(layerSources: found)
-        case .storedSources(let found):
-            formLookups.count -= 1
-            add(layerSources: found)
-        case .pulled(let found):
-            for (key, pulled) in found {
-                if let id = blobTable.existing(key), sources.set(pulled, of: &blobTable[id]) {
-                    noteChangedOrigins(of: id)
-                }
-            }
-        case .describing(let isBegun): describing += isBegun ? 1 : -1
-        case .shared(let keys):
-            for id in keys.compactMap(blobTable.existing) where offerToPeers(id) { perform(.newSources(id)) }
-        case .refuse(let keys): for key in keys { refuse(key) }
-        case .detach(let keys): for id in keys.compactMap(blobTable.existing) { forget(id) }
-        case .rates(let limits):
-            scheduler.setRates(limits)
-            perform(.tick)
-        case .hydrationRate(let rate, let usesIdleDisk):
-            bulk.usesIdleDisk = usesIdleDisk
-            bulk.setHydrationRate(rate)
-        case .holdHydration(let allowed): bulk.hydrationAllowed = allowed
-        case .hasten(let id, let delay): bulk.hasten(id, to: now + delay)
-        case .startBulk(let request): bulk.start(request, &blobTable, now: now)
-        case .stopBulk(let id): bulk.stop(id)
-        case .startRecording(let id, let keys, let isPassive):
-            recordings.start(id, of: keys.map { blobTable.id(of: $0) }, isPassive: isPassive)
-        case .endRecording(let id): recordings.end(id)
-        case .relay(let key, let chunks, let asker): relay(key, chunks, within: asker)
-        case .follow(let key, let chunk, let asker):
-            guard let id = blobTable.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
-            misses.follow(ChunkKey(id, chunk), of: blobTable[id], within: asker)
-        case .repair(let key, let chunks, let completion): repair(key, chunks, completion)
-        case .share(let chunk, let blob, let locations, let completion):
-            share(chunk, of: blob, with: locations, completion)
-        case .question(let answer): answer(self)
-        case .stop:
-            ranges.cancelAll()
-            bulk.abandon()
-            copies.abandon()
-            repairs.abandon()
-        }
+    /// The heartbeat comes from this thread, so that the gate notices when the engine hangs.
+    private func runTimers() {
+        if let gate, let request = heartbeat.beat(at: now) { gate.send(request) }
+        if let deadline = scheduler.nextDeadline, deadline <= now { perform(.tick) }
     }
 
-    // MARK: - The path of a miss
-
-    private func noteGate(_ event: GateProtocol.Event) {
-        switch event {
-        case .miss(let at): noteMiss(at.blob, Int(at.chunk))
-        case .touched(let list):
-            for at in list {
-                guard let id = blobTable.id(ofHandle: at.blob) else { continue }
-                blobTable.noteAccess(ChunkKey(id, Int(at.chunk)), isMiss: false, now: now)
-                recordings.noteAccess(ChunkKey(id, Int(at.chunk)))
-                readAhead(id, Int(at.chunk), isMiss: false)
-            }
-        case .filled(let at, let slot, let status, let errno):
-            switch copies.take(at, slot: slot) {
-            case nil: noteFilled(at, slot, status, errno)
-            case .sync: bulk.endSync(now: now)
-            case .sharing(let completion): completion()
-            }
-        case .residencyBits(let handle, _, let bits):
-            // These chunks are left after the gate could not sync the blob's data.
-            guard let id = blobTable.id(ofHandle: handle) else { return }
-            blobTable[id].residency = bits
-            offerToPeers(id)
-            bulk.noteLoss(in: id, now: now)
-        case .helloReply, .reply, .image, .end, .counters, .verified, .snapshotUsage, .snapshots, .blocked: break
-        }
+    /// If readers are to wait through an outage of their sources, the gate has to be asked to let them.
+    private func extendGateDeadline() {
+        guard let outage = settings.limits.outage, misses.needsExtension(outage, scheduler, now: now) else { return }
+        gate?.send(outage.request)
     }
 
-    private func noteMiss(_ handle: UInt32, _ chunk: Int) {
-        guard let id = blobTable.id(ofHandle: handle) else {
-            if !blobTable.hasOrphans(of: handle) { fetchQueue.publisher.yield(.unattached(handle: handle)) }
-            if blobTable.keepOrphan(chunk, handle: handle) { return }
-            gate?.send(
-                .fail(at: .init(blob: handle, chunk: UInt32(chunk)), errno: GateProtocol.Refusal.inputOutput.rawValue))
-            return
-        }
-        let key = ChunkKey(id, chunk)
-        blobTable.noteAccess(key, isMiss: true, now: now)
-        recordings.noteAccess(key)
-        if blobTable[id].isRefused { return fail(key, .unknownBlob) }
-        guard blobTable[id].description != nil else {
-            if blobTable[id].waiting.isEmpty { fetchQueue.publisher.yield(.undescribed(blobTable[id].key)) }
-            return blobTable[id].waiting.append(chunk)
-        }
-        misses.noteMiss(key, of: blobTable[id], now: now)
-        perform(.miss(key))
-        if blobTable[id].earlyMisses?.append(chunk) == nil { readAhead(id, chunk, isMiss: true) }
+    /// Charges long downloads to the rate limit, frees idle shared memory, and keeps slots for waiting readers.
+    private func maintainRanges() {
+        ranges.chargeInstallments(to: &scheduler, now: now)
+        ranges.restArena(isSchedulerIdle: scheduler.isIdle, now: now)
+        ranges.slots.setDemandPending(scheduler.urgentDemand > 0)
     }
 
-    private func noteLocated(_ answers: [(key: ChunkKey, locations: [ChunkLocation])]) {
-        tellDescribed()
-        let located: [LocatedChunk] = locator.sources(
-            for: answers, blobTable, scheduler, expectsSources: describing > 0
-        ) {
-            bulk.isOnlyFromPeers($0, scheduler)
-        }
-        perform(.located(located))
-        for (key, _) in answers {
-            for chunk in blobTable[key.blob].earlyMisses.take() ?? [] { readAhead(key.blob, chunk, isMiss: true) }
-        }
+    private func shutDown() {
+        ranges.cancelAll()
+        bulk.abandon()
+        copies.abandon()
+        repairs.abandon()
     }
 
-    /// Asks for the chunks that the reader of this one will want next.
-    private func readAhead(_ id: BlobID, _ chunk: Int, isMiss: Bool) {
-        guard let limits = settings.readAhead, !recordings.covers(id), blobTable[id].description != nil else { return }
-        // While the disk is nearly full, wrong guesses would take the room of chunks that are read.
-        let mayGuess: Bool = limits.isAdaptive && bulk.hydrationAllowed == nil
-        let roundTrip: RoundTrip = mayGuess ? scheduler.roundTrip(for: id) : .negligible
-        wantAhead(blobTable[id].readAhead(after: chunk, limits, roundTrip), of: id, after: chunk)
-        guard isMiss else { return }
-        let around: RoundTrip = mayGuess ? scheduler.roundTrip(aroundMissIn: id) : .negligible
-        wantAhead(blobTable[id].readAround(chunk, limits, around) { scheduler.isPending($0) }, of: id, after: chunk)
-    }
-
-    private func wantAhead(_ chunks: some Sequence<Int>, of id: BlobID, after chunk: Int) {
-        let keys: [ChunkKey] = chunks.filter { blobTable[id].isLikely($0, after: chunk) }.map { ChunkKey(id, $0) }
-            .filter { !blobTable[id].isResident($0.chunk) && !scheduler.isPending($0) }
-        guard !keys.isEmpty else { return }
-        metrics.readAheadChunks.increment(by: UInt64(keys.count))
-        perform(.want(keys, .readAhead, repair: false))
-    }
-
-    /// Passes an event to the scheduler, and carries out its directives.
+    /// Passes an event to the scheduler, and carries out its directives in order. A directive that cannot be carried
+    /// out is reported at once, by a nested call.
     private func perform(_ event: FetchScheduler.Event) {
         for directive in scheduler.handle(event, now: now) {
             switch directive {
             case .locate(let key): toLocate.append(key)
-            case .copy(let to, let from): copy(to, from)
+            case .copy(let target, let source): copy(to: target, from: source)
             case .fetch(let plan): fetch(plan)
-            case .cancel(let id): ranges.cancel(id)
-            case .hasten(let id): ranges.hasten(id)
+            case .cancel(let range): ranges.cancel(range)
+            case .hasten(let range): ranges.hasten(range)
             case .fail(let key, let refusal, let reason): fail(key, reason, refusal)
-            case .settled(let key, _, let resident, let source): noteSettled(key, resident, source)
+            case .finished(let key, _, let isResident, let source): noteFinished(key, isResident: isResident, source)
             case .quarantined(let key, let source):
                 misses.noteQuarantined(key, of: blobTable[key.blob], source, sources)
             case .complain(let peer, let key):
@@ -308,123 +217,41 @@ package final class FetchEngine {
         metrics.quarantines.set(scheduler.quarantined.count)
     }
 
-    /// Looks up the collected chunks at once, so that they are fetched together. With only one blob on the node, the
-    /// catalogue has no other locations for them.
-    private func locate() {
-        while !toLocate.isEmpty {
-            tellDescribed()
-            let keys = toLocate
-            toLocate = []
-            for id in Set(keys.map(\.blob)).sorted() where blobTable[id].hasStaleOrigins { tellOrigins(of: id) }
-            guard blobTable.count > 1 || formLookups.count > 0 else {
-                handle(.located(keys.map { ($0, []) }))
-                continue
-            }
-            let asked = keys.compactMap { key in
-                blobTable[key.blob].description.map {
-                    (key, blobTable[key.blob].key, $0.layout.index[key.chunk].digest)
-                }
-            }
-            Task { [locator, fetchQueue, formLookup = formLookups.last] in
-                let locations: [(ChunkKey, [ChunkLocation])] = await locator.locations(of: asked)
-                // Otherwise a repository that is gone could fail the chunk before the others are known.
-                await formLookup?.value
-                fetchQueue.post(.located(locations))
-            }
+    // MARK: - Inputs from the gate and from tasks
+
+    private func handle(_ message: FetchEventQueue.GateMessage) {
+        switch message {
+        case .connected(let connection):
+            gate = connection
+            heartbeat.restart(at: now)
+        case .disconnected: noteGateLost()
+        case .event(let connection, let event):
+            if connection == gate?.number { handle(event) }
         }
     }
 
-    private func copy(_ to: ChunkKey, _ from: ChunkKey) {
-        misses.spans.copy(to, now: SpanRecorder.now)
-        guard let toHandle = blobTable[to.blob].handle, let fromHandle = blobTable[from.blob].handle else {
-            return perform(.filled(to, .unknown, errno: 0))
-        }
-        gate?.send(
-            .copy(
-                to: .init(blob: toHandle, chunk: UInt32(to.chunk)),
-                from: .init(blob: fromHandle, chunk: UInt32(from.chunk))))
-    }
-
-    private func fetch(_ plan: RangePlan) {
-        // The registry stays among the sources of such chunks, since a reader may yet join them.
-        if bulk.forbids(plan, scheduler) { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .local)) }
-        let blob = blobTable[plan.blob]
-        guard let gate, let handle = blob.handle,
-            let description = plan.source.origin.flatMap({ blob.knownDescriptions[$0] }) ?? blob.description
-        else { return perform(.rangeEnded(id: plan.id, delivered: 0, failure: .permanent)) }
-        let trace = misses.spans.fetch(plan, source: sources.name(of: plan.source, blob), now: SpanRecorder.now)
-        let request = SourceRequest(
-            plan: plan, blob: blob.key, description: description,
-            reference: sources.reference(of: plan.source, blob) ?? description.reference, trace: trace)
-        guard let source = sources[plan.source], ranges.start(request, from: source, to: gate, handle: handle, now: now)
-        else {
-            // A parent's `absent` uses up no try, so the same peer would be chosen without end.
-            let failure: FetchFailure = plan.source.peer == nil ? .absent : .local
-            return perform(.rangeEnded(id: plan.id, delivered: 0, failure: failure))
-        }
-    }
-
-    private func noteRangeEnded(_ id: UInt64, _ delivered: Int, _ end: RangeEnd) {
-        if let request: SourceRequest = ranges.remove(id) {
-            if let isUsed: Bool = end.usesCheckpoints {
-                change([request.blob]) { $0.useCheckpoints(isUsed, in: request.description.manifest) }
+    private func handle(_ event: GateProtocol.Event) {
+        switch event {
+        case .miss(let address): noteMiss(Int(address.chunk), handle: address.blob)
+        case .touched(let addresses):
+            for address in addresses { noteHit(Int(address.chunk), handle: address.blob) }
+        case .filled(let address, let slot, let status, let errno):
+            switch copies.take(address, slot: slot) {
+            case nil: noteFilled(address, slot: slot, status, errno: errno)
+            case .sync: bulk.endSync(now: now)
+            case .sharing(let completion): completion()
             }
-            let plan: RangePlan = request.plan
-            if end.isDamaged, delivered < plan.chunks.count {
-                noteUndecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), plan)
-            }
+        case .residencyBits(let handle, _, let bits):
+            // The gate could not sync the blob's data, and only these chunks are left.
+            guard let id = blobTable.id(ofHandle: handle) else { return }
+            blobTable[id].residency = bits
+            offerToPeers(id)
+            bulk.noteLoss(in: id, now: now)
+        case .helloReply, .reply, .image, .end, .counters, .verified, .snapshotUsage, .snapshots, .blocked: break
         }
-        misses.spans.ended(
-            range: id, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
-        perform(.rangeEnded(id: id, delivered: delivered, failure: end.failure))
     }
 
-    private func noteUndecodable(_ key: ChunkKey, _ plan: RangePlan) {
-        misses.spans.spoiled(key, now: SpanRecorder.now)
-        perform(.undecodable(key, from: plan.source, isPastCaches: plan.bypassCaches))
-    }
-
-    /// Takes the gate's verdict on a fill or a copy.
-    private func noteFilled(
-        _ at: GateProtocol.ChunkAddress, _ slot: UInt32, _ status: GateProtocol.FillStatus, _ errno: UInt32
-    ) {
-        let given = gate.flatMap { ranges.slots.giveBack(slot, connection: $0.number) }
-        guard let id = blobTable.id(ofHandle: at.blob) else { return }
-        let key: ChunkKey = ChunkKey(id, Int(at.chunk))
-        if status == .resident, !blobTable[id].isResident(key.chunk) {
-            blobTable[id].setResident(key.chunk)
-            if !scheduler.isPending(key) {
-                // The chunk came along with others, so the scheduler will not report it.
-                sources.peers?.noteResident(blobTable[id].key, key.chunk)
-                bulk.noteUnrequested(key, from: given?.source, blobTable, now: now)
-            }
-        }
-        misses.noteFill(key, of: blobTable[id], status, from: given, sources)
-        perform(.filled(key, status, errno: errno, from: given?.source))
-    }
-
-    private func noteSettled(_ key: ChunkKey, _ resident: Bool, _ source: FetchSource?) {
-        misses.noteSettled(key, of: blobTable[key.blob], resident, source, sources, now: now)
-        if resident { blobTable[key.blob].setResident(key.chunk) }
-        if let peers = sources.peers {
-            let blob = blobTable[key.blob].key
-            if resident { peers.noteResident(blob, key.chunk) } else { peers.noteFailed(blob, key.chunk) }
-        }
-        bulk.noteSettled(key, resident, source, blobTable, now: now)
-        repairs.noteSettled(key, resident)
-    }
-
-    private func fail(
-        _ key: ChunkKey, _ reason: FetchScheduler.FailureReason, _ refusal: GateProtocol.Refusal = .inputOutput
-    ) {
-        misses.noteFailed(key, of: blobTable[key.blob], reason, refusal)
-        guard let handle = blobTable[key.blob].handle else { return }
-        let mayWaitLonger = settings.limits.outage != nil || heartbeat.hasHungRecently(at: now)
-        let code: UInt32 = reason == .deadline && mayWaitLonger ? UInt32(ETIMEDOUT) : refusal.rawValue
-        gate?.send(.fail(at: .init(blob: handle, chunk: UInt32(key.chunk)), errno: code))
-    }
-
-    private func noteGateDown() {
+    private func noteGateLost() {
         if let gate { ranges.slots.reclaim(connection: gate.number) }
         gate = nil
         toLocate = []
@@ -436,27 +263,254 @@ package final class FetchEngine {
         copies.abandon()
     }
 
-    // MARK: - Blobs
+    private func handle(_ result: FetchEventQueue.TaskResult) {
+        switch result {
+        case .located(let answers): noteLocated(answers)
+        case .foundRepositories(let found):
+            originUpdates.noteLookupEnded()
+            addFallbacks(found)
+        case .rangeEnded(let range, let delivered, let end): noteRangeEnded(range, delivered: delivered, end)
+        case .undecodable(let key, let plan): noteUndecodable(key, plan)
+        case .deltaFailed(let key, let range):
+            misses.spans.spoiled(key, now: SpanRecorder.now)
+            perform(.deltaFailed(key, range: range))
+        case .evictionEnded(let hasFreedSpace):
+            isEvicting = false
+            perform(.evictionEnded(hasFreedSpace))
+        }
+    }
 
+    // MARK: - The life of a miss, in order
+
+    private func noteMiss(_ chunk: Int, handle: UInt32) {
+        guard let id = blobTable.id(ofHandle: handle) else { return parkUntilAttached(chunk, handle: handle) }
+        let key = ChunkKey(id, chunk)
+        blobTable.noteAccess(key, isMiss: true, now: now)
+        recordings.noteAccess(key)
+        switch blobTable[id].registration {
+        case .refused: fail(key, .unknownBlob)
+        case .awaited:
+            if blobTable[id].parkedMisses.isEmpty { fetchQueue.publisher.yield(.unregistered(blobTable[id].key)) }
+            blobTable[id].parkedMisses.append(chunk)
+        case .done:
+            misses.noteMiss(key, of: blobTable[id], now: now)
+            perform(.miss(key))
+            let isDeferred = blobTable[id].deferReadAhead(after: chunk)
+            if !isDeferred { readAhead(after: chunk, of: id, isMiss: true) }
+        }
+    }
+
+    /// The read fails if too many misses are parked.
+    private func parkUntilAttached(_ chunk: Int, handle: UInt32) {
+        if !blobTable.hasOrphans(of: handle) { fetchQueue.publisher.yield(.unattached(handle: handle)) }
+        if blobTable.keepOrphan(chunk, handle: handle) { return }
+        let address = GateProtocol.ChunkAddress(blob: handle, chunk: UInt32(chunk))
+        gate?.send(.fail(at: address, errno: GateProtocol.Refusal.inputOutput.rawValue))
+    }
+
+    /// Starts one search of the catalogue for local copies of all chunks in `toLocate`.
+    private func locate() {
+        // `perform` may add further chunks meanwhile.
+        while !toLocate.isEmpty {
+            flushOriginUpdates()
+            let keys = exchange(&toLocate, with: [])
+            for id in Set(keys.map(\.blob)).sorted() where blobTable[id].hasStaleOrigins { updateOrigins(of: id) }
+            if blobTable.count > 1 || originUpdates.isLookingUp {
+                // The answer waits for the lookup of repositories. Otherwise a repository that is gone could fail a
+                // chunk before the others are known.
+                locator.startSearch(for: keys, in: blobTable, after: originUpdates.lastLookup, results: fetchQueue)
+            } else {
+                // The node has no other blob to copy from.
+                noteLocated(keys.map { ($0, []) })
+            }
+        }
+    }
+
+    /// Gives the scheduler each chunk's local copies and peers.
+    private func noteLocated(_ answers: [(key: ChunkKey, locations: [ChunkLocation])]) {
+        flushOriginUpdates()
+        let located = locator.sources(
+            for: answers, blobTable, scheduler, expectsSources: originUpdates.expectsMore,
+            isOnlyFromPeers: { bulk.isOnlyFromPeers($0, scheduler) })
+        perform(.located(located))
+        for (key, _) in answers {
+            let earlyMisses = blobTable[key.blob].takeDeferredReadAhead()
+            for chunk in earlyMisses { readAhead(after: chunk, of: key.blob, isMiss: true) }
+        }
+    }
+
+    /// Has the gate copy a resident chunk. It answers as for a fill.
+    private func copy(to target: ChunkKey, from source: ChunkKey) {
+        misses.spans.copy(target, now: SpanRecorder.now)
+        guard let to = blobTable.address(of: target), let from = blobTable.address(of: source) else {
+            return perform(.filled(target, .unknown, errno: 0))
+        }
+        gate?.send(.copy(to: to, from: from))
+    }
+
+    /// Starts the download of a range. It ends in `noteRangeEnded`, and each chunk that it delivers in `noteFilled`.
+    private func fetch(_ plan: RangePlan) {
+        func reject(_ failure: FetchFailure) { perform(.rangeEnded(id: plan.id, delivered: 0, failure: failure)) }
+
+        // Retention copies only from peers. Its chunks keep the registry as a source, since a reader may join them.
+        if bulk.forbids(plan, scheduler) { return reject(.local) }
+        let blob = blobTable[plan.blob]
+        guard let gate, let handle = blob.handle, let description = blob.description(at: plan.source) else {
+            return reject(.permanent)
+        }
+        let trace = misses.spans.fetch(plan, source: sources.name(of: plan.source, blob), now: SpanRecorder.now)
+        let reference = sources.reference(of: plan.source, blob) ?? description.reference
+        let request = SourceRequest(
+            plan: plan, blob: blob.key, description: description, reference: reference, trace: trace)
+        guard let source = sources[plan.source], ranges.start(request, from: source, to: gate, handle: handle, now: now)
+        else {
+            // A peer's `absent` may use up no attempt, so the same peer would be chosen without end.
+            return reject(plan.source.peer == nil ? .absent : .local)
+        }
+    }
+
+    private func noteRangeEnded(_ range: UInt64, delivered: Int, _ end: RangeEnd) {
+        if let request = ranges.remove(range) {
+            // The source may have learned whether a compressed layer's checkpoints can be relied on.
+            if let isUsed = end.usesCheckpoints {
+                changeImages(of: [request.blob]) { $0.useCheckpoints(isUsed, in: request.description.manifest) }
+            }
+            let plan = request.plan
+            if end.isDamaged, delivered < plan.chunks.count {
+                noteUndecodable(ChunkKey(plan.blob, plan.chunks.lowerBound + delivered), plan)
+            }
+        }
+        misses.spans.ended(
+            range: range, delivered: delivered, result: end.word, isError: end.isError, now: SpanRecorder.now)
+        perform(.rangeEnded(id: range, delivered: delivered, failure: end.failure))
+    }
+
+    private func noteUndecodable(_ key: ChunkKey, _ plan: RangePlan) {
+        misses.spans.spoiled(key, now: SpanRecorder.now)
+        perform(.undecodable(key, from: plan.source, isPastCaches: plan.bypassCaches))
+    }
+
+    /// Frees the slot, and passes on the outcome of a fill or a copy.
+    private func noteFilled(
+        _ address: GateProtocol.ChunkAddress, slot: UInt32, _ status: GateProtocol.FillStatus, errno: UInt32
+    ) {
+        let delivery = gate.flatMap { ranges.slots.giveBack(slot, connection: $0.number) }
+        guard let id = blobTable.id(ofHandle: address.blob) else { return }
+        let key = ChunkKey(id, Int(address.chunk))
+        if status == .resident, !blobTable[id].isResident(key.chunk) {
+            blobTable[id].setResident(key.chunk)
+            if !scheduler.isPending(key) {
+                // The chunk came along with others, so the scheduler will not report it as finished.
+                sources.peers?.noteResident(blobTable[id].key, key.chunk)
+                bulk.noteUnrequested(key, from: delivery?.source, blobTable, now: now)
+            }
+        }
+        misses.noteFill(key, of: blobTable[id], status, from: delivery, sources)
+        perform(.filled(key, status, errno: errno, from: delivery?.source))
+    }
+
+    /// Has the gate fail the reads that wait for a chunk.
+    private func fail(
+        _ key: ChunkKey, _ reason: FetchScheduler.FailureReason, _ refusal: GateProtocol.Refusal = .inputOutput
+    ) {
+        misses.noteFailed(key, of: blobTable[key.blob], reason, refusal)
+        guard let address = blobTable.address(of: key) else { return }
+        let mayWaitLonger = settings.limits.outage != nil || heartbeat.hasHungRecently(at: now)
+        let errno = reason == .deadline && mayWaitLonger ? UInt32(ETIMEDOUT) : refusal.rawValue
+        gate?.send(.fail(at: address, errno: errno))
+    }
+
+    /// Notifies the peers, jobs and repairs that wait for a chunk which has left the scheduler.
+    private func noteFinished(_ key: ChunkKey, isResident: Bool, _ source: FetchSource?) {
+        misses.noteFinished(key, of: blobTable[key.blob], isResident, source, sources, now: now)
+        if isResident {
+            blobTable[key.blob].setResident(key.chunk)
+            sources.peers?.noteResident(blobTable[key.blob].key, key.chunk)
+        } else {
+            sources.peers?.noteFailed(blobTable[key.blob].key, key.chunk)
+        }
+        bulk.noteFinished(key, isResident, source, blobTable, now: now)
+        repairs.noteFinished(key, isResident)
+    }
+
+    // MARK: - Read-ahead
+
+    /// The first read of a resident chunk. It keeps read-ahead going for a reader that no longer misses.
+    private func noteHit(_ chunk: Int, handle: UInt32) {
+        guard let id = blobTable.id(ofHandle: handle) else { return }
+        let key = ChunkKey(id, chunk)
+        blobTable.noteAccess(key, isMiss: false, now: now)
+        recordings.noteAccess(key)
+        readAhead(after: chunk, of: id, isMiss: false)
+    }
+
+    /// Requests the chunks that a sequential reader will want next, and after a miss also the chunk's neighbors.
+    private func readAhead(after chunk: Int, of id: BlobID, isMiss: Bool) {
+        guard let limits = settings.readAhead, !recordings.covers(id), blobTable[id].description != nil else { return }
+        // A longer round trip justifies more guesses. While the disk is nearly full, wrong guesses would take the room
+        // of chunks that are read.
+        let mayGuess = limits.isAdaptive && bulk.hydrationAllowed == nil
+        let roundTrip = mayGuess ? scheduler.roundTrip(for: id) : .negligible
+        let following = blobTable[id].readAhead(after: chunk, limits, roundTrip)
+        requestGuesses(following, after: chunk, of: id)
+        guard isMiss else { return }
+        let missRoundTrip = mayGuess ? scheduler.roundTrip(aroundMissIn: id) : .negligible
+        let neighbors = blobTable[id].readAround(chunk, limits, missRoundTrip) { scheduler.isPending($0) }
+        requestGuesses(neighbors, after: chunk, of: id)
+    }
+
+    private func requestGuesses(_ guesses: some Sequence<Int>, after chunk: Int, of id: BlobID) {
+        let keys =
+            guesses
+            .filter { blobTable[id].isLikely($0, after: chunk) }
+            .map { ChunkKey(id, $0) }
+            .filter { !blobTable[id].isResident($0.chunk) && !scheduler.isPending($0) }
+        guard !keys.isEmpty else { return }
+        metrics.readAheadChunks.increment(by: UInt64(keys.count))
+        perform(.want(keys, .readAhead, repair: false))
+    }
+
+    // MARK: - Blobs, as images are opened and removed
+
+    private func handle(_ change: FetchEventQueue.BlobChange) {
+        switch change {
+        case .attach(let connection, let attachments):
+            if connection == gate?.number { attach(attachments) }
+        case .register(let key, let description, let isMounted): register(key, description, isMounted: isMounted)
+        case .refuse(let keys):
+            for key in keys { refuse(key) }
+        case .files(let key, let files):
+            guard let id = blobTable.existing(key) else { return }
+            blobTable[id].files = files
+            blobTable[id].detector?.files = files
+        case .shared(let keys):
+            for id in keys.compactMap(blobTable.existing) {
+                let isAttached = offerToPeers(id)
+                if isAttached { perform(.newSources(id)) }
+            }
+        case .removed(let manifest, let keys):
+            changeImages(of: keys) { $0.remove(manifest) }
+            // No `detach` comes for a blob that the gate has never opened.
+            for id in keys.compactMap(blobTable.existing) where blobTable[id].isUnused { forget(id) }
+        case .detach(let keys):
+            for id in keys.compactMap(blobTable.existing) { forget(id) }
+        }
+    }
+
+    /// Takes the blobs' handles and resident chunks, and resumes the misses and relays that have waited for them.
     private func attach(_ attachments: [BlobAttachment]) {
         for attachment in attachments {
             let id = blobTable.attach(attachment)
             offerToPeers(id)
-            for chunk in blobTable.takeOrphans(of: attachment.handle) { noteMiss(attachment.handle, chunk) }
-            relay(attachment.key, exchange(&blobTable[id].earlyRelays, with: []).sorted(), within: nil)
+            for chunk in blobTable.takeOrphans(of: attachment.handle) { noteMiss(chunk, handle: attachment.handle) }
+            let earlyRelays = exchange(&blobTable[id].earlyRelays, with: [])
+            relay(earlyRelays.sorted(), of: attachment.key, within: nil)
         }
         locate()
     }
 
-    /// Tells the cluster which chunks of a blob are resident. False if the blob is not attached.
-    @discardableResult
-    private func offerToPeers(_ id: BlobID) -> Bool {
-        guard let gate, let handle = blobTable[id].handle else { return false }
-        sources.peers?.attached(blobTable[id].key, handle: handle, on: gate, residency: blobTable[id].residency)
-        return true
-    }
-
-    private func describe(_ key: BlobKey, _ description: BlobDescription, isMounted: Bool) {
+    /// Adds an image's description of a blob, and resumes the misses that have waited for one.
+    private func register(_ key: BlobKey, _ description: BlobDescription, isMounted: Bool) {
         let id = blobTable.id(of: key)
         if let other = blobTable[id].images.image(contradicting: description) {
             // One of the two manifests is wrong, and its repositories will be of no use.
@@ -468,120 +522,130 @@ package final class FetchEngine {
                     "otherRepository": "\(other.description.reference.name)",
                 ])
         }
-        newForms.formUnion(blobTable.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) })
+        let newVariants = blobTable.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) }
+        originUpdates.noteNewVariants(newVariants)
         if scheduler.isRegistered(id), !blobTable[id].knownDescriptions.isEmpty {
-            noteChangedOrigins(of: id)
+            originUpdates.noteChange(of: &blobTable[id])
         } else {
-            tellOrigins(of: id)
+            // The scheduler cannot fetch the blob without its first origins.
+            updateOrigins(of: id)
         }
         blobTable[id].isRefused = false
-        let waiting: [Int] = exchange(&blobTable[id].waiting, with: [])
+        let parked = exchange(&blobTable[id].parkedMisses, with: [])
         guard let handle = blobTable[id].handle else { return }
-        for chunk in waiting { noteMiss(handle, chunk) }
+        for chunk in parked { noteMiss(chunk, handle: handle) }
     }
 
+    /// No description of the blob was found: its parked misses fail, and so do later ones until it is registered.
     private func refuse(_ key: BlobKey) {
         let id = blobTable.id(of: key)
         guard blobTable[id].description == nil else { return }
         blobTable[id].isRefused = true
-        let waiting: [Int] = exchange(&blobTable[id].waiting, with: [])
-        for chunk in waiting { fail(ChunkKey(id, chunk), .unknownBlob) }
+        let parked = exchange(&blobTable[id].parkedMisses, with: [])
+        for chunk in parked { fail(ChunkKey(id, chunk), .unknownBlob) }
     }
 
-    private func change(_ keys: [BlobKey], _ body: (inout BlobImages) -> Void) {
-        for id in keys.compactMap(blobTable.existing) {
-            blobTable.changeImages(of: id) { body(&$0.images) }
-            if blobTable[id].isComplete { blobTable[id].hasStaleOrigins = true } else { tellOrigins(of: id) }
-        }
-    }
-
-    private func add(layerSources found: [Digest: [Reference]]) {
-        for id in Set(found.keys.flatMap { blobTable.ids(storedAs: $0) }).sorted() {
-            if sources.add(layerSources: found, to: &blobTable[id]) { noteChangedOrigins(of: id) }
-        }
-    }
-
+    /// Cancels the blob's downloads, and fails the reads that wait for them.
     private func forget(_ id: BlobID) {
         perform(.forget(id))
         blobTable.remove(id)
     }
 
-    /// A complete blob needs its repositories only after damage, so a base layer's are not sorted for each of its images.
-    private func noteChangedOrigins(of id: BlobID) {
-        if blobTable[id].isComplete { blobTable[id].hasStaleOrigins = true } else { described.insert(id) }
+    /// Tells the cluster which chunks of a blob are resident. False if the blob is not attached.
+    @discardableResult
+    private func offerToPeers(_ id: BlobID) -> Bool {
+        guard let gate, let handle = blobTable[id].handle else { return false }
+        sources.peers?.attached(blobTable[id].key, handle: handle, on: gate, residency: blobTable[id].residency)
+        return true
     }
 
-    private func tellDescribed() {
-        if !newForms.isEmpty {
-            let forms: Set<Digest> = exchange(&newForms, with: [])
-            formLookups.count += 1
-            formLookups.last = Task { [locator, fetchQueue, previous = formLookups.last] in
-                let found: [Digest: [Reference]] = await locator.layerSources(of: forms)
-                await previous?.value
-                fetchQueue.post(.storedSources(found))
+    // MARK: - Origins
+
+    private func handle(_ change: FetchEventQueue.OriginChange) {
+        switch change {
+        case .unmounted(let manifest, let keys): changeImages(of: keys) { $0.noteUnmounted(manifest) }
+        case .layerSources(let found): addFallbacks(found)
+        case .pulled(let pullsByBlob):
+            for (key, pulls) in pullsByBlob {
+                guard let id = blobTable.existing(key) else { continue }
+                let hasChanged = sources.set(pulls, of: &blobTable[id])
+                if hasChanged { originUpdates.noteChange(of: &blobTable[id]) }
+            }
+        case .beginRegistration: originUpdates.beginRegistration()
+        case .endRegistration: originUpdates.endRegistration()
+        }
+    }
+
+    /// The scheduler gets the resulting origins at once, or for a complete blob when it next needs them.
+    private func changeImages(of keys: [BlobKey], _ change: (inout BlobImages) -> Void) {
+        for id in keys.compactMap(blobTable.existing) {
+            blobTable.changeImages(of: id) { change(&$0.images) }
+            if blobTable[id].isComplete {
+                blobTable[id].hasStaleOrigins = true
+            } else {
+                updateOrigins(of: id)
             }
         }
-        guard !described.isEmpty else { return }
-        for id in exchange(&described, with: []).sorted() { tellOrigins(of: id) }
     }
 
-    /// Tells the scheduler of all repositories that name the blob. Readers may be waiting for a new one.
-    private func tellOrigins(of id: BlobID) {
-        blobTable[id].hasStaleOrigins = false
-        let found = sources.origins(of: blobTable[id])
-        blobTable[id].knownDescriptions = found.reduce(into: [:]) { $0[$1.origin.origin] = $1.description }
-        guard let layout = blobTable[id].description?.layout else { return }
-        scheduler.layoutsByOrigin[id] = blobTable[id].knownDescriptions.mapValues(\.layout)
-        let origins = found.map(\.origin)
-        guard !scheduler.isRegistered(id) || origins != blobTable[id].knownOrigins else { return }
-        blobTable[id].knownOrigins = origins
-        scheduler.register(id, layout, from: origins)
-        perform(.newSources(id))
+    /// Adds repositories that have a blob for any image. They are asked when its images' own repositories fail.
+    private func addFallbacks(_ found: [Digest: [Reference]]) {
+        let ids = Set(found.keys.flatMap { blobTable.ids(storedAs: $0) })
+        for id in ids.sorted() {
+            let hasChanged = sources.add(layerSources: found, to: &blobTable[id])
+            if hasChanged { originUpdates.noteChange(of: &blobTable[id]) }
+        }
+    }
+
+    /// Looks up the fallbacks of newly registered blobs, and gives the scheduler the origins that have changed.
+    private func flushOriginUpdates() {
+        originUpdates.startLookup(with: locator, results: fetchQueue)
+        for id in originUpdates.takeChanged() { updateOrigins(of: id) }
+    }
+
+    /// Gives the scheduler a blob's layout and all its origins. Readers may be waiting for a new one.
+    private func updateOrigins(of id: BlobID) {
+        let hasChanged = sources.updateOrigins(of: &blobTable[id], in: &scheduler)
+        if hasChanged { perform(.newSources(id)) }
+    }
+
+    private func forgetUnusedOrigins() {
+        let unused = sources.sweep(&blobTable)
+        scheduler.forget(origins: unused)
     }
 
     // MARK: - Chunks that no local reader waits for
 
-    /// Lets every job ask for more chunks, and ends jobs that are done.
-    private func runBulk() {
-        guard gate != nil else { return }
-        bulk.rotate(now: now)
-        for job in bulk.due(at: now) {
-            guard let (keys, rank) = bulk.batch(of: job, blobTable, scheduler, recordings, now: now) else { continue }
-            perform(.want(keys, rank, repair: false))
-            locate()
-        }
-        bulk.endFinished(blobTable, now: now)
-        if let key: ChunkKey = bulk.beginSync(now: now) {
-            let at: GateProtocol.ChunkAddress? = address(ofResident: key)
-            if !copies.send(to: at, from: at, for: .sync, over: gate) { bulk.endSync(now: nil) }
+    private func handle(_ request: FetchEventQueue.ChunkRequest) {
+        switch request {
+        case .relay(let key, let chunks, let trace): relay(chunks, of: key, within: trace)
+        case .follow(let key, let chunk, let trace):
+            guard let id = blobTable.existing(key), scheduler.isPending(ChunkKey(id, chunk)) else { return }
+            misses.follow(ChunkKey(id, chunk), of: blobTable[id], within: trace)
+        case .repair(let key, let chunks, let completion): repair(chunks, of: key, completion)
+        case .share(let chunk, let key, let locations, let completion):
+            // The gate stores a resident chunk together with its first resident copy.
+            let target = blobTable.address(ofResident: chunk, in: key)
+            let source = locations.compactMap { blobTable.address(ofResident: $0.chunk, in: $0.blob) }.first
+            let isSent = copies.send(to: target, from: source, for: .sharing(completion: completion), over: gate)
+            if !isSent { completion() }
         }
     }
 
-    private func address(ofResident key: ChunkKey) -> GateProtocol.ChunkAddress? {
-        blobTable[key.blob].address(ofResident: key.chunk)
-    }
-
-    private func share(
-        _ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation], _ completion: @escaping @Sendable () -> Void
-    ) {
-        func find(_ chunk: Int, _ blob: BlobKey) -> GateProtocol.ChunkAddress? {
-            blobTable.existing(blob).flatMap { address(ofResident: ChunkKey($0, chunk)) }
-        }
-        let (to, from) = (find(chunk, blob), locations.compactMap { find($0.chunk, $0.blob) }.first)
-        if !copies.send(to: to, from: from, for: .sharing(completion: completion), over: gate) { completion() }
-    }
-
-    /// Fetches those of these chunks that are absent and not on their way.
-    private func relay(_ key: BlobKey, _ chunks: [Int], within asker: TraceContext?) {
+    /// Fetches absent chunks for another node, which then gets them from this one.
+    private func relay(_ chunks: [Int], of key: BlobKey, within trace: TraceContext?) {
         guard gate != nil, let id = blobTable.existing(key), let description = blobTable[id].description else { return }
         guard blobTable[id].handle != nil else { return blobTable[id].earlyRelays.formUnion(chunks) }
         let count = description.layout.index.count
-        let keys = chunks.filter { $0 >= 0 && $0 < count && !blobTable[id].isResident($0) }.map { ChunkKey(id, $0) }
-        if let asker { for key in keys { misses.follow(key, of: blobTable[id], within: asker) } }
-        if !keys.isEmpty { perform(.want(keys, .relayed, repair: false)) }
+        let absent = chunks.filter { $0 >= 0 && $0 < count && !blobTable[id].isResident($0) }.map { ChunkKey(id, $0) }
+        if let trace {
+            for chunk in absent { misses.follow(chunk, of: blobTable[id], within: trace) }
+        }
+        if !absent.isEmpty { perform(.want(absent, .relayed, repair: false)) }
     }
 
-    private func repair(_ key: BlobKey, _ chunks: [Int], _ completion: @escaping @Sendable (Set<Int>) -> Void) {
+    /// Fetches chunks again that have wrong bytes on disk. `completion` gets those that were repaired.
+    private func repair(_ chunks: [Int], of key: BlobKey, _ completion: @escaping @Sendable (Set<Int>) -> Void) {
         guard gate != nil, let id = blobTable.existing(key), blobTable[id].description != nil, !chunks.isEmpty else {
             return completion([])
         }
@@ -590,7 +654,43 @@ package final class FetchEngine {
         locate()
     }
 
-    // MARK: - Questions
+    private func handle(_ command: FetchEventQueue.Command) {
+        switch command {
+        case .startBulk(let request): bulk.start(request, &blobTable, now: now)
+        case .stopBulk(let job): bulk.stop(job)
+        case .hasten(let job, let delay): bulk.hasten(job, to: now + delay)
+        case .holdHydration(let exceptions): bulk.hydrationAllowed = exceptions
+        case .hydrationRate(let rate, let usesIdleDisk):
+            bulk.usesIdleDisk = usesIdleDisk
+            bulk.setHydrationRate(rate)
+        case .rates(let limits):
+            scheduler.setRates(limits)
+            perform(.tick)
+        case .startRecording(let recording, let keys, let isPassive):
+            recordings.start(recording, of: keys.map { blobTable.id(of: $0) }, isPassive: isPassive)
+        case .endRecording(let recording): recordings.end(recording)
+        }
+    }
+
+    /// Lets each job that is due request its next chunks, and ends those that are done.
+    private func runBulkJobs() {
+        guard gate != nil else { return }
+        bulk.rotate(now: now)
+        for job in bulk.due(at: now) {
+            guard let (keys, rank) = bulk.batch(of: job, blobTable, scheduler, recordings, now: now) else { continue }
+            perform(.want(keys, rank, repair: false))
+            locate()
+        }
+        bulk.endFinished(blobTable, now: now)
+        if let key = bulk.beginSync(now: now) {
+            // The gate syncs when it is asked to copy a chunk onto itself.
+            let address = blobTable[key.blob].address(ofResident: key.chunk)
+            let isSent = copies.send(to: address, from: address, for: .sync, over: gate)
+            if !isSent { bulk.endSync(now: nil) }
+        }
+    }
+
+    // MARK: - Queries that change state; FetchEventQueue has the others
 
     func snapshot() -> FetchEventQueue.Snapshot {
         FetchEventQueue.Snapshot(
@@ -598,22 +698,7 @@ package final class FetchEngine {
             used: blobTable.takeUsed())
     }
 
-    func lostBlobs() -> [BlobKey: Loss] {
-        var lost: [BlobKey: Loss] = [:]
-        for (key, loss) in scheduler.lost(now: now) where !blobTable[key.blob].isResident(key.chunk) {
-            lost[blobTable[key.blob].key] = loss
-        }
-        return lost
-    }
-
-    /// Chunks of blobs that the engine does not know are left out.
-    func waits(for addresses: [GateProtocol.ChunkAddress]) -> [GateProtocol.ChunkAddress: ChunkWait] {
-        addresses.reduce(into: [:]) { waits, at in
-            guard let id = blobTable.id(ofHandle: at.blob) else { return }
-            waits[at] = ChunkWait(ChunkKey(id, Int(at.chunk)), of: blobTable[id], scheduler, sources, now: now)
-        }
-    }
-
+    /// Charges a download that bypasses the engine to the rate limits. The caller waits, and then pays what is left.
     func pay(_ bytes: Int, isRegistry: Bool) -> (left: Int, wait: Duration) {
         scheduler.pay(bytes, isRegistry: isRegistry, range: nil, now: now)
     }

@@ -8,74 +8,12 @@ import Synchronization
 /// The queue in front of `FetchEngine`, and the only way for other threads to reach it. It exists before the engine,
 /// so that the gate client and the cluster can be made first. Thread-safe.
 package final class FetchEventQueue: Sendable {
-    /// A message to the thread.
-    package enum Input: Sendable {
-        case gateUp(GateConnection)
-        case gateDown
-        case gate(connection: UInt64, GateProtocol.Event)
-        /// The blobs of an image, with their handles on this connection. Misses of a blob without a description wait
-        /// for one.
-        case attach(connection: UInt64, [BlobAttachment])
-        case describe(BlobKey, BlobDescription, isMounted: Bool)
-        /// The chunks of each file of a blob that has several, in order.
-        case files(BlobKey, [Range<Int>])
-        /// An image with these blobs was unmounted, or was removed. Repositories that only this image names are then
-        /// asked last, or not at all.
-        case unmounted(Digest, [BlobKey])
-        case removed(Digest, [BlobKey])
-        /// Peers are asked for these blobs from now on.
-        case shared([BlobKey])
-        /// No description of these blobs can be found. Their readers get an error at once.
-        case refuse([BlobKey])
-        case detach([BlobKey])
-        case located([(ChunkKey, [ChunkLocation])])
-        case rangeEnded(id: UInt64, delivered: Int, RangeEnd)
-        case undecodable(ChunkKey, of: RangePlan)
-        case deltaFailed(ChunkKey, range: UInt64)
-        /// The answer to `Notice.diskFull`: whether space was freed.
-        case evictionEnded(Bool)
-        /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an
-        /// operator asks for are still fetched.
-        case holdHydration(except: Set<UInt64>?)
-        /// Lets a waiting job begin within this time.
-        case hasten(UInt64, Duration)
-        /// Repositories that were found to have a stored blob, by its digest, whichever image they have it for. The
-        /// engine reads earlier ones from the catalogue.
-        case layerSources([Digest: [Reference]])
-        /// The catalogue's answer to the engine's own lookup of these.
-        case storedSources([Digest: [Reference]])
-        /// Replaces the repositories from which containerd has pulled these blobs.
-        case pulled([BlobKey: [PulledBlob]])
-        /// Begins or ends a time in which more images of known blobs are described. A repository's refusal does not
-        /// fail a reader meanwhile. These times may overlap.
-        case describing(Bool)
-        /// New limits for downloads.
-        case rates(DownloadLimits)
-        /// The new rate of hydration in bytes per second; nil means no limit.
-        case hydrationRate(UInt64?, usesIdleDisk: Bool)
-        case startBulk(BulkRequest)
-        case stopBulk(UInt64)
-        /// Records the first accesses to chunks of these blobs. Unless the recording is passive, none of their chunks
-        /// is fetched ahead meanwhile.
-        case startRecording(UInt64, [BlobKey], isPassive: Bool)
-        case endRecording(UInt64)
-        /// Another node waits for these chunks, maybe within a trace.
-        case relay(BlobKey, [Int], TraceContext?)
-        /// Another node waits, within a trace, for a chunk that may be on its way.
-        case follow(BlobKey, Int, TraceContext)
-        case repair(BlobKey, [Int], @Sendable (_ repaired: Set<Int>) -> Void)
-        case share(Int, of: BlobKey, with: [ChunkLocation], completion: @Sendable () -> Void)
-        /// Runs on the engine's thread, and resumes the task that asked.
-        case question(@Sendable (FetchEngine) -> Void)
-        case stop
-    }
-
     /// A condition that only the owner of the images can resolve. It answers with an `Input`.
     package enum Notice: Sendable {
         /// The gate could not write a chunk for lack of space. Answer with `evictionEnded`.
         case diskFull
-        /// Readers wait for a blob that has no description. Answer with `describe` or `refuse`.
-        case undescribed(BlobKey)
+        /// Readers wait for a blob that has no description. Answer with `register` or `refuse`.
+        case unregistered(BlobKey)
         /// Readers wait for a handle that is not attached. Answer with `attach`.
         case unattached(handle: UInt32)
     }
@@ -140,8 +78,16 @@ package final class FetchEventQueue: Sendable {
 
     package init() { (notices, publisher) = AsyncStream.makeStream(of: Notice.self) }
 
-    /// Sends a message. Never blocks.
-    package func post(_ input: Input) { _ = accepts(input) }
+    /// Sends a message. Never blocks. Messages of all kinds are handled in the order in which they were posted.
+    func post(_ message: GateMessage) { _ = accepts(.gate(message)) }
+    package func post(_ result: TaskResult) { _ = accepts(.result(result)) }
+    package func post(_ change: BlobChange) { _ = accepts(.blob(change)) }
+    package func post(_ change: OriginChange) { _ = accepts(.origin(change)) }
+    package func post(_ request: ChunkRequest) { _ = accepts(.chunks(request)) }
+    package func post(_ command: Command) { _ = accepts(.control(command)) }
+
+    /// Ends the engine after the messages that are queued. Later ones are dropped.
+    package func stop() { _ = accepts(.stop) }
 
     /// Queues a message. False after `stop`.
     private func accepts(_ input: Input) -> Bool {
@@ -167,12 +113,12 @@ package final class FetchEventQueue: Sendable {
         }
     }
 
-    /// Posts a question and waits for its answer. After `stop` the answer is `otherwise`.
-    private func ask<Answer: Sendable>(otherwise: Answer, _ question: @escaping @Sendable (FetchEngine) -> Answer) async
+    /// Posts a query and waits for its answer. After `stop` the answer is `otherwise`.
+    private func ask<Answer: Sendable>(otherwise: Answer, _ query: @escaping @Sendable (FetchEngine) -> Answer) async
         -> Answer
     {
         await withCheckedContinuation { continuation in
-            let input: Input = .question { continuation.resume(returning: question($0)) }
+            let input: Input = .query { continuation.resume(returning: query($0)) }
             if !accepts(input) { continuation.resume(returning: otherwise) }
         }
     }
@@ -188,7 +134,8 @@ package final class FetchEventQueue: Sendable {
     /// Has the gate store a resident chunk together with the first of these copies that is resident, if it can.
     package func share(_ chunk: Int, of blob: BlobKey, with locations: [ChunkLocation]) async {
         await withCheckedContinuation { continuation in
-            if !accepts(.share(chunk, of: blob, with: locations) { continuation.resume() }) { continuation.resume() }
+            let request: ChunkRequest = .share(chunk, of: blob, with: locations) { continuation.resume() }
+            if !accepts(.chunks(request)) { continuation.resume() }
         }
     }
 
@@ -262,7 +209,7 @@ package final class FetchEventQueue: Sendable {
                 let request = BulkRequest(
                     id: id, kind: kind, portions: portions, delay: .zero, progress: progress,
                     completion: { continuation.resume(returning: $0) }, isLearned: isLearned)
-                if !accepts(.startBulk(request)) { continuation.resume(returning: BulkJob.Outcome()) }
+                if !accepts(.control(.startBulk(request))) { continuation.resume(returning: BulkJob.Outcome()) }
                 // The handler below may have run before the job was there to be stopped.
                 if Task.isCancelled { post(.stopBulk(id)) }
             }
@@ -286,8 +233,8 @@ package final class FetchEventQueue: Sendable {
     /// Fetches chunks again that have wrong bytes on disk. Returns those that are repaired.
     package func repair(_ blob: BlobKey, _ chunks: [Int]) async -> Set<Int> {
         await withCheckedContinuation { continuation in
-            let input: Input = .repair(blob, chunks) { continuation.resume(returning: $0) }
-            if !accepts(input) { continuation.resume(returning: []) }
+            let request: ChunkRequest = .repair(blob, chunks) { continuation.resume(returning: $0) }
+            if !accepts(.chunks(request)) { continuation.resume(returning: []) }
         }
     }
 }

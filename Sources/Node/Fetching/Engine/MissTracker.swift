@@ -93,7 +93,7 @@ struct MissTracker {
             arrived: given?.arrived, now: SpanRecorder.now)
     }
 
-    mutating func noteSettled(
+    mutating func noteFinished(
         _ key: ChunkKey, of entry: FetchBlobTable.Entry, _ resident: Bool, _ source: FetchSource?,
         _ sources: SourceTable,
         now: Duration
@@ -101,7 +101,7 @@ struct MissTracker {
         if let came = endMiss(key, from: source), resident { metrics.missSeconds.observe(now - came) }
         if spans.isFollowed(key) {
             record(
-                spans.settled(
+                spans.finished(
                     key, isResident: resident, source: source.map { sources.name(of: $0, entry) }, now: SpanRecorder.now
                 ))
         }

@@ -139,7 +139,7 @@ package final class GateClient: Sendable {
         switch try connection.receiveOne() {
         case .helloReply(let gap, _):
             self.connection.withLock { $0 = connection }
-            fetchQueue.post(.gateUp(connection))
+            fetchQueue.post(.connected(connection))
             publisher.yield(.up(connection, integrityGap: gap))
             return connection
         case .reply(let errno, _, let message):
@@ -158,7 +158,7 @@ package final class GateClient: Sendable {
             if case .image(let info) = event {
                 publisher.yield(.image(connection, info))
             } else {
-                fetchQueue.post(.gate(connection: connection.number, event))
+                fetchQueue.post(.event(connection: connection.number, event))
             }
         }
         connection.close()
@@ -166,7 +166,7 @@ package final class GateClient: Sendable {
         if !isStopped.withLock({ $0 }) {
             logger.warning("connection to chunkgate ended", metadata: ["error": "\(end)"])
         }
-        fetchQueue.post(.gateDown)
+        fetchQueue.post(.disconnected)
         publisher.yield(.down)
     }
 

@@ -19,8 +19,8 @@ struct RepositoryTable {
 
     /// The number of a reference's repository. A new repository gets the next one.
     ///
-    /// A repository may have one blob in several forms. Each form gets its own number, since one may be gone or wrong
-    /// while another is right. `stored` is the digest of this form, and `images` those of the blob.
+    /// A repository may have one blob in several variants. Each variant gets its own number, since one may be gone or wrong
+    /// while another is right. `stored` is the digest of this variant, and `images` those of the blob.
     mutating func origin(of reference: Reference, storing stored: Digest, among images: BlobImages) -> Origin {
         let known = numbers[reference.name] ?? []
         let own = known.first { images.storedDigest(at: $0) == stored }

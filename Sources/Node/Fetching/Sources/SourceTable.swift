@@ -48,6 +48,20 @@ package struct SourceTable: Sendable {
         return storeOrigins.map { (BlobOrigin($0, isStore: true), description) } + blob.images.sources
     }
 
+    /// Registers a blob's layout and origins with the scheduler. Returns whether the origins are new to it.
+    func updateOrigins(of blob: inout FetchBlobTable.Entry, in scheduler: inout FetchScheduler) -> Bool {
+        blob.hasStaleOrigins = false
+        let found = origins(of: blob)
+        blob.knownDescriptions = found.reduce(into: [:]) { $0[$1.origin.origin] = $1.description }
+        guard let layout = blob.description?.layout else { return false }
+        scheduler.layoutsByOrigin[blob.id] = blob.knownDescriptions.mapValues(\.layout)
+        let current = found.map(\.origin)
+        guard !scheduler.isRegistered(blob.id) || current != blob.knownOrigins else { return false }
+        blob.knownOrigins = current
+        scheduler.register(blob.id, layout, from: current)
+        return true
+    }
+
     /// Adds an image and its repositories to a blob. It replaces an earlier description from the same manifest.
     mutating func add(_ description: BlobDescription, isMounted: Bool, to blob: inout FetchBlobTable.Entry) {
         let named = description.origins.map {

@@ -390,7 +390,7 @@ package struct ImageOpener {
 
     /// Tells the fetch engine how to fetch the blobs.
     func registerBlobs(_ blobs: [BlobParts], isMounted: Bool) {
-        for blob in blobs { dependencies.fetchQueue.post(.describe(blob.key, blob.description, isMounted: isMounted)) }
+        for blob in blobs { dependencies.fetchQueue.post(.register(blob.key, blob.description, isMounted: isMounted)) }
     }
 
     /// Joins the peers of an image that the gate already has, and offers it to them.

@@ -69,7 +69,7 @@ package final class GateSync {
             }
             table.isComplete = true
             // Until all images are taken over, the one that serves a reader may not be the one whose repository works.
-            dependencies.fetchQueue.post(.describing(true))
+            dependencies.fetchQueue.post(.beginRegistration)
             opener.pulls.awaitReports(if: images.contains(where: Self.isNeeded))
             // These may have to fetch, so nothing waits for them without a limit.
             for handle in await dependencies.fetchQueue.awaitedHandles() {
@@ -141,7 +141,7 @@ package final class GateSync {
         let sorted = images.sorted { (rank($0.info), $0.info.manifest) < (rank($1.info), $1.info.manifest) }
         await forEach(sorted, width: Self.takeWidth) { await self.take($0) }
         await opener.pulls.refresh()
-        dependencies.fetchQueue.post(.describing(false))
+        dependencies.fetchQueue.post(.endRegistration)
         dependencies.logger.info(
             "images can be read", metadata: ["images": "\(images.count)", "after": "\(ContinuousClock.now - start)"])
         // Only now is it known which of their blobs other images have.
@@ -345,8 +345,8 @@ package final class GateSync {
     /// Finds out how to fetch a blob again after a reader missed a chunk of it. The blob was complete when this node
     /// got in step with the gate, so this was not looked up then. The disk has lost data since.
     package func reopenImages(with key: BlobKey) async {
-        dependencies.fetchQueue.post(.describing(true))
-        defer { dependencies.fetchQueue.post(.describing(false)) }
+        dependencies.fetchQueue.post(.beginRegistration)
+        defer { dependencies.fetchQueue.post(.endRegistration) }
         // One image of each repository is enough.
         var described: Set<String?> = []
         var hasFailed: Bool = false

@@ -140,11 +140,11 @@ package final class PullSources {
     /// Keeps refusals from failing readers until the pulls that this process has missed can have been reported.
     func awaitReports(if hasIncompleteImages: Bool) {
         guard exchange(&awaitsReports, with: false), hasIncompleteImages else { return }
-        dependencies.fetchQueue.post(.describing(true))
+        dependencies.fetchQueue.post(.beginRegistration)
         Task {
             // This task is never cancelled.
             try? await Task.sleep(for: Self.reportsWait)
-            dependencies.fetchQueue.post(.describing(false))
+            dependencies.fetchQueue.post(.endRegistration)
         }
     }
 
@@ -152,11 +152,11 @@ package final class PullSources {
     func update() {
         guard !isUpdateQueued, loading == nil || sourceTable.hasActive else { return }
         isUpdateQueued = true
-        dependencies.fetchQueue.post(.describing(true))
+        dependencies.fetchQueue.post(.beginRegistration)
         Task {
             isUpdateQueued = false
             await refresh()
-            dependencies.fetchQueue.post(.describing(false))
+            dependencies.fetchQueue.post(.endRegistration)
         }
     }
 
@@ -215,9 +215,9 @@ package final class PullSources {
 
     /// Each lookup has its own task, since another tenant's repository may hang.
     private func lookUp(_ key: PullSourceTable.Key) {
-        dependencies.fetchQueue.post(.describing(true))
+        dependencies.fetchQueue.post(.beginRegistration)
         Task {
-            defer { dependencies.fetchQueue.post(.describing(false)) }
+            defer { dependencies.fetchQueue.post(.endRegistration) }
             do {
                 guard let layers = try await layers(of: key) else { return }
                 sourceTable.resolve(key.digest, to: layers)

@@ -30,7 +30,7 @@ extension DistributionSimulation {
             case .fetch(let plan): fetch(plan, at: node)
             case .cancel(let id): cancel(id, at: node)
             case .fail(let key, _, _): answerMiss(key.chunk, isGood: false, at: node)
-            case .settled(let key, _, let resident, _):
+            case .finished(let key, _, let resident, _):
                 if resident { noteResident(key.chunk, at: node) } else { giveUpWaiting(key.chunk, at: node) }
             case .quarantined(_, let source):
                 if let peer = source.peer {
