@@ -151,7 +151,7 @@ final class Scratch: Sendable {
         return queue
     }
 
-    @Test func aCatalogueOfTheReleaseBeforeIsTakenOverWithEveryRepositoryItNames() async throws {
+    @Test func anImageWithoutOriginsIsListedUntilItGetsThem() async throws {
         let scratch = try Scratch()
         let hex = try digest(1).hex
         let old = try openAsTheReleaseBefore(scratch.database)
@@ -164,46 +164,17 @@ final class Scratch: Sendable {
         }
         try old.close()
         let catalogue = try Catalogue(path: scratch.database)
-        // The last requested repository does not decide. The registry of the tag has shown that it has the image.
-        #expect(
-            try await catalogue.image(try digest(1))?.origins == [
-                CatalogueOrigin("prod.test:5000/app", provenAt: 70),
-                CatalogueOrigin("nowhere.test:5000/x", provenAt: 0),
-            ])
+        let last = CatalogueOrigin("nowhere.test:5000/x", provenAt: 0)
+        let proven = CatalogueOrigin("prod.test:5000/app", provenAt: 70)
+        #expect(try await catalogue.imagesWithoutOrigins().map(\.origins) == [[last]])
+        #expect(try await catalogue.repositories() == [last.repository])
+        try await catalogue.addOrigins([last, proven, last], to: try digest(1))
+        #expect(try await catalogue.image(try digest(1))?.origins == [proven, last])
+        #expect(try await catalogue.imagesWithoutOrigins().isEmpty)
+        try await catalogue.removeUnprovenOrigins(of: try digest(1))
+        #expect(try await catalogue.repositories() == [proven.repository])
+        try openAsTheReleaseBefore(scratch.database).close()
         #expect(try await catalogue.image(try digest(1))?.isPinned == true)
-    }
-
-    @Test func theReleaseBeforeOpensThisCatalogueAndWhatItWritesIsTakenOver() async throws {
-        let scratch = try Scratch()
-        do {
-            let catalogue = try Catalogue(path: scratch.database)
-            for number in UInt64(1)...2 {
-                try await catalogue.record(
-                    try image(
-                        number, blobs: [number], references: [],
-                        origins: [
-                            CatalogueOrigin("prod.test/app", provenAt: 50),
-                            CatalogueOrigin("nowhere.test/x", provenAt: 0),
-                        ]))
-            }
-        }
-        let old = try openAsTheReleaseBefore(scratch.database)
-        let (first, second) = (try digest(1).hex, try digest(2).hex)
-        let repository = try await old.write { database in
-            try database.execute(sql: "DELETE FROM image WHERE manifest = ?", arguments: [first])
-            let found = try String.fetchOne(
-                database, sql: "SELECT repository FROM image WHERE manifest = ?", arguments: [second])
-            try database.execute(
-                sql: "UPDATE image SET repository = 'new.test/app' WHERE manifest = ?", arguments: [second])
-            return found
-        }
-        try old.close()
-        #expect(repository == "prod.test/app", "it asks the repository that works")
-        let catalogue = try Catalogue(path: scratch.database)
-        #expect(try await catalogue.images().map(\.manifest) == [try digest(2)])
-        #expect(
-            try await catalogue.image(try digest(2))?.origins.map(\.repository)
-                == ["prod.test/app", "new.test/app", "nowhere.test/x"])
     }
 
     @Test func equalContentIsFoundInEveryBlobAndGoesWithItsLastImage() async throws {

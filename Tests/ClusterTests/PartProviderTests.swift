@@ -42,39 +42,27 @@ import Testing
     @Test func wireIDsAreStable() throws {
         let manifest = SHA256.hash([1])
         let layer = Descriptor(mediaType: "", digest: SHA256.hash([2]), size: LayerPieces.size + 1)
-        let pieces = try #require(LayerPieces([layer]))
         let asker = try #require(NodeName("a"))
         let supplier = try #require(NodeName("b"))
         func names(_ key: ManifestKey?) -> [String] {
-            let parts: [PeerPart] = [
-                PartSet(manifest, [layer], key: key).part(0), PartSet(manifest, pieces, key: key).part(1),
-                PartSet(file: layer.digest, size: layer.size, key: key).part(1),
-            ]
-            return parts.map { $0.request(asker: asker, supplier: supplier) }.flatMap { [$0.blob.hex, $0.part.hex] }
+            let part: PeerPart = PartSet(file: layer.digest, size: layer.size, key: key).part(1)
+            let request: PartRequest = part.request(asker: asker, supplier: supplier)
+            return [request.blob.hex, request.part.hex]
         }
         let plain: [String] = [
-            "2fb241623c07d4a3d66b6b61bac9a01936db7bf3b92213ca042cd331fe63cf49",
-            "dbc1b4c900ffe48d575b5da5c638040125f65db0fe3e24494b76ea986457d986",
-            "dca26febcd66eb4c50b4db682eb1f7ce7d52c1b881c2438da41dbf4eb1c7966e",
-            "648cd419c9490dbce7bd62e59d6154ae0413858780853bbe7bdedcd5f301711e",
             "0488de6e9bf1897e697cbd188a5931dfda03d82dd81aa3b048c0ac407fcc7dc5",
             "648cd419c9490dbce7bd62e59d6154ae0413858780853bbe7bdedcd5f301711e",
         ]
         let keyed: [String] = [
-            "ca943c3e91605f0fabfd6cdcd76a1ad85f232d8f2521fb19bb4beb31ef9ee7d5",
-            "d7d4d37fd0c94601fb845fe042d198e2e75c44c92aca11ce24c447a56118dfd5",
-            "553abd3a66f450029654c720a4cf45b9edc1f1dd1734501dde7d686ea915f969",
-            "28acf314aa0af4a025c39b2fee73c97cefc071367f2c8db1dd8b667035094250",
             "32d170c25fb7a8c57ed292d489d93c910f70544e565a384240f01feac8e45ec1",
             "28acf314aa0af4a025c39b2fee73c97cefc071367f2c8db1dd8b667035094250",
         ]
         #expect(names(nil) == plain)
         #expect(names(key) == keyed)
         let layerKey = LayerKey(secret: manifest)
-        let (byKey, listed) = (
-            PartSet(layer, key: layerKey).part(1), PartSet(layerKey.name, pieces, key: layerKey.key).part(1)
-        )
-        #expect(byKey.id == listed.id && byKey.digest == listed.digest && byKey.size == 1 && byKey.tree == nil)
+        let byKey: PeerPart = PartSet(layer, key: layerKey).part(1)
+        #expect(byKey.id == WireID.layers(layerKey.name, key: layerKey.key))
+        #expect(byKey.digest == WireID.piece(1, of: layer.digest) && byKey.size == 1 && byKey.tree == nil)
         let file = FileContent(digest: layer.digest, size: 1 << 30)
         let part: PeerPart = SharedFile(file, key: key).parts.part(17)
         #expect(part.id == WireID.layers(file.layerID, key: key) && part.tree == 1)

@@ -87,10 +87,6 @@ private func post(_ path: String, _ body: String, more: String = "") -> [UInt8] 
             try await client.mount(MountRequest(reference: "r.example/a:1", pinnedDigest: FakeService.digest))
                 == FakeService.mountReply)
         #expect(try await client.umount(UmountRequest(manifestDigest: FakeService.digest)).released)
-        // chunksnap's own call, which no client of ours makes.
-        let body = "{\"manifestDigest\":\"\(FakeService.digest)\",\"reference\":\"r/a:1\"}"
-        let answer = try await fixture.exchange(post("/v1/container-images", body, more: "connection: close\r\n"))
-        #expect(answer?.contains("{\"apiVersion\":\"chunkd/v1\",\"manifestDigest\":\"\(FakeService.digest)\"}") == true)
         #expect(try await client.images().images == FakeService.stat.images)
         #expect(try await client.stat() == FakeService.stat)
         #expect(try await client.doctor().checks.map(\.status) == [.warn])

@@ -120,10 +120,6 @@ final class FakeService: ControlService {
         return ContainerPullReply(outcome: .nodeUnavailable)
     }
 
-    func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
-        ContainerImageReply(manifestDigest: request.manifestDigest)
-    }
-
     static let faults: FaultsReply = {
         var reader = BlockedReader(pid: .max, blockedSeconds: 1.5, chunk: .max, step: "fetching")
         reader.command = "odd \u{1} name"

@@ -24,12 +24,10 @@ import Testing
         return reply
     }
 
-    @Test func statLeadsWithHealthAndTheShareOfPeersEvenWithAnOlderAgent() async throws {
+    @Test func statLeadsWithHealthAndTheShareOfPeers() async throws {
         let healthy = try await run("stat", nil).output.split(separator: "\n")
         #expect(healthy.starts(with: ["health:           healthy", "from peers:       0% of 2 MiB downloaded"]))
         #expect(try await run("stat", nil, gap: true).output.hasPrefix("health:           UNHEALTHY\nproblem:"))
-        let cluster = try await run("stat --cluster", nil)
-        #expect(cluster.status == 1 && cluster.errors.contains("has no cluster view"))
     }
 
     @Test func theClusterViewNamesMissingNodesAndEscapesTheirText() async throws {
@@ -48,7 +46,7 @@ import Testing
 
     @Test(arguments: [
         ("a:1", 0, "requested: no index, 3 MiB fetched"), ("a:1 --wait", 0, "retained: 2 copies"),
-        ("a:slow --wait --timeout 50ms", 1, "timed out after 50ms"), ("a:old", 1, "upgrade and restart chunkd"),
+        ("a:slow --wait --timeout 50ms", 1, "timed out after 50ms"),
         ("a:1 --timeout soon", 2, "expected a positive duration"),
     ])
     func retainReportsItsOutcome(arguments: String, status: Int, text: String) async throws {

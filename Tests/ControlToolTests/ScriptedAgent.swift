@@ -126,10 +126,6 @@ final class ScriptedAgent: ControlService {
         _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> ContainerPullReply { ContainerPullReply(outcome: .mounted) }
 
-    func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
-        ContainerImageReply(manifestDigest: request.manifestDigest)
-    }
-
     func images() async throws -> ImagesReply { ImagesReply(images: [image]) }
 
     /// Nil answers like a chunkd without the route.
@@ -155,7 +151,6 @@ final class ScriptedAgent: ControlService {
     }
 
     func retain(_ request: RetainRequest, progress: @escaping ControlCall.Progress) async throws -> RetainReply {
-        if request.reference.hasSuffix(":old") { throw ControlError(.notFound, "no route POST /v1/retain") }
         // The command must give up before this ends.
         if request.reference.hasSuffix(":slow") { try await Task.sleep(for: .seconds(120)) }
         let download = PrefetchRequest(reference: request.reference, hub: request.hub)

@@ -35,8 +35,7 @@ struct ContainerImageTests {
         _ = try await TestImage.push(
             [1, 2, 3], to: image.reference, compressed: true, host: fixture.host)
         try await fixture.run { agent in
-            let request = ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference)
-            #expect(try await agent.service.containerImage(request).manifestDigest == image.manifest)
+            #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             let stored = try await agent.service.images().images
             #expect(stored.map(\.references) == [[image.reference]] && stored.first?.mounted == true)
             #expect(count(agent, .mounted) == 1)
@@ -59,32 +58,16 @@ struct ContainerImageTests {
             to: target)
         await client.shutDown()
         try await fixture.run { agent in
-            let oci = await #expect(throws: ControlError.self) {
-                try await agent.service.containerImage(
-                    ContainerImageRequest(manifestDigest: manifest, reference: reference))
-            }
-            #expect(oci?.code == .unsupported && oci?.code.httpStatus == 422)
+            #expect(try await agent.pull(manifest, reference) == .leftToContainerd)
             #expect(count(agent, .oci) == 1)
             fixture.registry.stop()
-            let known = await #expect(throws: ControlError.self) {
-                try await agent.service.containerImage(
-                    ContainerImageRequest(manifestDigest: manifest, reference: reference))
-            }
-            #expect(known?.code == .unsupported, "what it is does not change")
-            let away = await #expect(throws: ControlError.self) {
-                try await agent.service.containerImage(
-                    ContainerImageRequest(manifestDigest: pushed, reference: reference))
-            }
-            #expect(away?.code == .unreachable, "containerd may have another source")
+            #expect(try await agent.pull(manifest, reference) == .leftToContainerd, "what it is does not change")
+            #expect(try await agent.pull(pushed, reference) == .undecided, "containerd may have another source")
             #expect(count(agent, .undecided) == 1)
         }
         // This chunkd has never reached it: containerd may.
         try await fixture.run { agent in
-            let unknown = await #expect(throws: ControlError.self) {
-                try await agent.service.containerImage(
-                    ContainerImageRequest(manifestDigest: pushed, reference: reference))
-            }
-            #expect(unknown?.code == .unreachable)
+            #expect(try await agent.pull(pushed, reference) == .undecided)
             #expect(count(agent, .undecided) == 1)
         }
     }
@@ -98,14 +81,9 @@ struct ContainerImageTests {
         settings.mirror.listen.port = 0
         settings.mirror.registries = ["*"]
         try await fixture.run(settings) { agent in
-            _ = try await agent.service.containerImage(
-                ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))
+            #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             fixture.registry.stop()
-            let error = await #expect(throws: ControlError.self) {
-                try await agent.service.containerImage(
-                    ContainerImageRequest(manifestDigest: SHA256.hash([1]), reference: image.reference))
-            }
-            #expect(error?.code == .unreachable)
+            #expect(try await agent.pull(SHA256.hash([1]), image.reference) == .undecided)
             #expect(count(agent, .undecided) == 1)
         }
     }
@@ -115,23 +93,19 @@ struct ContainerImageTests {
         let fixture = try AgentFixture()
         let registry = try PythonServer.start(module: "limited_registry")
         try await fixture.run(others: [registry.host]) { agent in
-            func ask(_ name: String, _ seed: UInt8) async -> ControlError? {
-                await #expect(throws: ControlError.self) {
-                    try await agent.service.containerImage(
-                        ContainerImageRequest(
-                            manifestDigest: SHA256.hash([seed]), reference: "\(registry.host)/\(name)/app:1",
-                            firstLayer: SHA256.hash([seed, 0])))
-                }
+            func ask(_ name: String, _ seed: UInt8) async throws -> PullOutcome {
+                try await agent.pull(
+                    SHA256.hash([seed]), "\(registry.host)/\(name)/app:1", firstLayer: SHA256.hash([seed, 0]))
             }
             let start = ContinuousClock.now
-            #expect(await ask("chunkd", 1)?.code == .unreachable)
-            #expect(await ask("ordinary", 2)?.code == .unsupported)
+            #expect(try await ask("chunkd", 1) == .undecided)
+            #expect(try await ask("ordinary", 2) == .leftToContainerd)
             #expect(ContinuousClock.now - start < .seconds(10), "it waited as the registry wished")
             #expect(count(agent, .undecided) == 1 && count(agent, .oci) == 1)
             let requests = registry.log.count
-            #expect(await ask("ordinary", 2)?.code == .unsupported)
+            #expect(try await ask("ordinary", 2) == .leftToContainerd)
             #expect(registry.log.count == requests, "it was known")
-            #expect(await ask("chunkd", 2)?.code == .unreachable, "another repository's byte decided")
+            #expect(try await ask("chunkd", 2) == .undecided, "another repository's byte decided")
         }
     }
 
@@ -159,8 +133,7 @@ struct ContainerImageTests {
             }
             #expect(await fixture.registry.hasLogged("GET \(path)"))
             let before = manifests()
-            let request = ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference)
-            #expect(try await agent.service.containerImage(request).manifestDigest == image.manifest)
+            #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             #expect(before > 0 && manifests() == before, "one pull counts twice")
         }
     }

@@ -93,7 +93,7 @@ import Testing
     private let nodes: SeededCluster
     private var origin: AgentFixture { nodes.origin }
     private var image: TestImage { nodes.image }
-    private var releasedList: URL { URL(fileURLWithPath: origin.state + "/agent/withheld.json") }
+    private var withheldList: URL { URL(fileURLWithPath: origin.state + "/agent/withheld.json") }
 
     init() async throws { nodes = try await SeededCluster(imageSeed: 70) }
 
@@ -187,33 +187,7 @@ import Testing
         }
     }
 
-    /// With a chunkgate that has no markers.
-    @Test(arguments: ["withheld", "doubtful"])
-    func aDamagedListHidesIdleImagesWithoutMakingThemEvictable(list: String) async throws {
-        try await run(node: 0, isPrivate: true) { node in
-            try await prefetch(image, on: node)
-            #expect(await node.agent.images.table.possiblyRetained.isEmpty)
-        }
-        let file = URL(fileURLWithPath: origin.settings(without: []).stateDirectory + "/agent/\(list).json")
-        try Data("[".utf8).write(to: file)
-        for isLast in [false, true] {
-            try await run(node: 0, isPrivate: true) { node in
-                let table: ImageTable = node.agent.images.table
-                try #require(await Wait.eventually(.seconds(60)) { await table.isComplete })
-                await node.agent.images.evictor.kept.sendToGate()
-                #expect(try String(contentsOf: releasedList, encoding: .utf8) == "null")
-                #expect(await table.hides(image.manifest, from: "r.example/other") == true)
-                #expect(await table.retained.isEmpty)
-                guard isLast else { return }
-                try await read(0..<1, on: node)
-                #expect(await table.possiblyRetained.isEmpty)
-                #expect(try String(contentsOf: releasedList, encoding: .utf8) == "[]")
-            }
-        }
-    }
-
     @Test func aMarkerOutlastsTheAgentsFilesUntilTheNodeUsesTheImage() async throws {
-        try origin.gate.keepMarkers()
         try await run(node: 0, budget: 64 << 20, isPrivate: true, hasRole: true) { _ in
             try await run(node: 1, isPrivate: true) { worker in
                 try await prefetch(image, on: worker)
@@ -221,16 +195,17 @@ import Testing
             }
         }
         #expect(try origin.gate.withholds(image.manifest))
-        #expect(try JSONDecoder().decode([Digest].self, from: Data(contentsOf: releasedList)) == [image.manifest])
+        #expect(try JSONDecoder().decode([Digest].self, from: Data(contentsOf: withheldList)) == [image.manifest])
 
-        try FileManager.default.removeItem(at: releasedList)
+        try Data("[".utf8).write(to: withheldList)
         try await run(node: 0, isPrivate: true) { node in
             let table: ImageTable = node.agent.images.table
             try #require(await Wait.eventually(.seconds(60)) { await table.isComplete })
             await node.agent.images.evictor.kept.sendToGate()
             #expect(await table.hides(image.manifest, from: "r.example/other") == true)
             #expect(try node.gate.withholds(image.manifest))
-            #expect(try String(contentsOf: releasedList, encoding: .utf8) == "null")
+            #expect(await table.retained.isEmpty, "it may be the node's own, so it is not evicted first")
+            #expect(try String(contentsOf: withheldList, encoding: .utf8) == "[]")
             try await read(0..<1, on: node)
             #expect(try !node.gate.withholds(image.manifest))
         }

@@ -88,8 +88,7 @@ import Testing
     @Test func theImageOfAContainerIsCompletedWithoutTheDelayOfOtherMounts() async throws {
         let settings: AgentSettings = fixture.settings { $0.hydrate.delay = .seconds(3600) }
         try await fixture.run(settings) { agent in
-            _ = try await agent.service.containerImage(
-                ContainerImageRequest(manifestDigest: image.manifest, reference: image.reference))
+            #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             let chunks: UInt64 = try #require(try await agent.service.images().images.first?.blobs.first?.chunks)
             let (gate, blob): (FakeGate, Digest) = (fixture.gate, image.blob)
             let isComplete: Bool = await off { gate.waitResident(blob, Int(chunks)) }

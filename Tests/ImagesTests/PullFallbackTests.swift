@@ -19,7 +19,7 @@ struct PullFallbackTests {
     enum Fault: CaseIterable { case tooManyLayers, foreignLayer, unknownLayer, unusableConfig, refusedByGate }
 
     /// Pushes an OCI image whose layers are never read, and returns a request for it.
-    private func push(_ fault: Fault, to host: String) async throws -> ContainerImageRequest {
+    private func push(_ fault: Fault, to host: String) async throws -> ContainerPullRequest {
         let client: RegistryClient = RegistryClient(
             configuration: RegistryConfiguration(hosts: [host: HostConfiguration(usesPlainHTTP: true)]))
         let target: Reference = try Reference("\(host)/test/odd:1")
@@ -40,9 +40,7 @@ struct PullFallbackTests {
         let digest: Digest = try await client.pushManifest(
             try OCIJSON.encode(Manifest(config: config, layers: layers)), mediaType: MediaTypes.ociManifest, to: target)
         await client.shutDown()
-        var request: ContainerImageRequest = ContainerImageRequest(manifestDigest: digest, reference: "\(target)")
-        request.repeats = true
-        return request
+        return ContainerPullRequest(manifestDigest: digest, reference: "\(target)")
     }
 
     @Test("the outcome of a pull is a value, whatever has failed")
@@ -53,16 +51,12 @@ struct PullFallbackTests {
         let odd = try await push(.unknownLayer, to: fixture.host)
         fixture.gate.setIndexerAuthorities(1)
         try await fixture.run { agent in
-            func outcome(_ digest: Digest, _ reference: String) async throws -> PullOutcome {
-                let request = ContainerPullRequest(manifestDigest: digest, reference: reference)
-                return try await agent.service.pullForContainers(request) { _ in }.outcome
-            }
-            let first = try await outcome(native.manifest, native.reference)
+            let first = try await agent.pull(native.manifest, native.reference)
             #expect(first == .mounted)
-            #expect(try await outcome(odd.manifestDigest, odd.reference) == .leftToContainerd)
-            #expect(try await outcome(SHA256.hash([1]), native.reference) == .undecided)
+            #expect(try await agent.pull(odd.manifestDigest, odd.reference) == .leftToContainerd)
+            #expect(try await agent.pull(SHA256.hash([1]), native.reference) == .undecided)
             fixture.registry.stop()
-            #expect(try await outcome(SHA256.hash([2]), native.reference) == .undecided)
+            #expect(try await agent.pull(SHA256.hash([2]), native.reference) == .undecided)
             for (result, count) in [ContainerImageResult.mounted: 1, .oci: 1, .undecided: 2] {
                 #expect(agent.metrics.containerImages[result.rawValue].value == count, "\(result)")
             }
@@ -94,27 +88,23 @@ struct PullFallbackTests {
         }
     }
 
-    /// Uses the route of an older chunksnap.
-    private func refusal(_ agent: AgentRuntime, _ request: ContainerImageRequest) async -> ControlError? {
-        await #expect(throws: ControlError.self) { try await agent.service.containerImage(request) }
-    }
-
     @Test("an ordinary image that chunkd cannot use is left to containerd", arguments: Fault.allCases)
     func oci(_ fault: Fault) async throws {
         let fixture: AgentFixture = try AgentFixture()
-        let request: ContainerImageRequest = try await push(fault, to: fixture.host)
+        let request: ContainerPullRequest = try await push(fault, to: fixture.host)
         fixture.gate.setIndexerAuthorities(1)
         try await fixture.run { agent in
-            let error: ControlError? = await refusal(agent, request)
-            #expect(error?.code.httpStatus == 422 && error?.message.contains("chunkd cannot pull it") == true)
+            #expect(try await agent.pull(request.manifestDigest, request.reference) == .leftToContainerd)
+            let explained = agent.images.dependencies.reports.leftToContainerd("\(request.manifestDigest)")
+            #expect(explained?.last?.whyNotLazy?.contains("chunkd cannot pull it") == true)
             fixture.registry.stop()
-            #expect(await refusal(agent, request)?.code.httpStatus == 422, "it is known to be ordinary")
+            let again = try await agent.pull(request.manifestDigest, request.reference)
+            #expect(again == .leftToContainerd, "it is known to be ordinary")
         }
     }
 
-    private func request(_ reference: String) -> ContainerImageRequest {
-        ContainerImageRequest(
-            manifestDigest: SHA256.hash(Array(reference.utf8)), reference: reference, firstLayer: SHA256.hash([1]))
+    private func pull(_ reference: String, on agent: AgentRuntime) async throws -> PullOutcome {
+        try await agent.pull(SHA256.hash(Array(reference.utf8)), reference, firstLayer: SHA256.hash([1]))
     }
 
     @Test("without a manifest, the first layer shows that containerd can pull an image")
@@ -124,8 +114,8 @@ struct PullFallbackTests {
         fixture.gate.setIndexerAuthorities(1)
         try await fixture.run(others: [registry.host]) { agent in
             for status in [503, 429, 0] {
-                let error: ControlError? = await refusal(agent, request("\(registry.host)/\(status)/app:1"))
-                #expect(error?.code.httpStatus == 422, "\(status)")
+                let outcome = try await pull("\(registry.host)/\(status)/app:1", on: agent)
+                #expect(outcome == .leftToContainerd, "\(status)")
             }
         }
     }
@@ -135,14 +125,14 @@ struct PullFallbackTests {
         let fixture: AgentFixture = try AgentFixture()
         let registry: PythonServer = try PythonServer.start(module: "failing_registry")
         try await fixture.run(dockerHub: registry.host) { agent in
-            func asksForManifest(_ name: String) async -> Bool {
-                #expect(await refusal(agent, request("docker.io/429/\(name):1"))?.code.httpStatus == 422)
+            func asksForManifest(_ name: String) async throws -> Bool {
+                #expect(try await pull("docker.io/429/\(name):1", on: agent) == .leftToContainerd)
                 return registry.log.contains("/429/\(name)/manifests/")
             }
-            #expect(await !asksForManifest("untrusting"))
+            #expect(try await !asksForManifest("untrusting"))
             fixture.gate.setIndexerAuthorities(1)
-            #expect(await asksForManifest("trusting"))
-            #expect(await !asksForManifest("limited"))
+            #expect(try await asksForManifest("trusting"))
+            #expect(try await !asksForManifest("limited"))
         }
     }
 
@@ -154,7 +144,7 @@ struct PullFallbackTests {
         try await fixture.run(others: [closed.host]) { agent in
             for (host, cure) in [(closed.host, "imagePullSecrets"), (unknown.host, "caFile")] {
                 let reference: String = "\(host)/test/app:1"
-                #expect(await refusal(agent, request(reference))?.code.httpStatus == 502)
+                #expect(try await pull(reference, on: agent) == .undecided)
                 let events: [NodeEvent] = agent.metrics.events.events(after: 0).events.filter {
                     $0.subject == reference
                 }

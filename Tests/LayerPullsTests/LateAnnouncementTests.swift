@@ -71,7 +71,7 @@ import Testing
 
     @Test func aJoinLearnsOfAnImageThatWasJustCompleted() async throws {
         let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1)
-        let image = PartSet(SHA256.hash([2]), [blob], key: nil)
+        let image = PartSet(blob, key: LayerKey(secret: SHA256.hash([2])))
         let held = Download(image, try File.sealed(name: "blob", [1]))
         let wanted = Download(image, held.bytes)
         try await cluster.with(5, registry) { nodes in
@@ -111,7 +111,8 @@ import Testing
         -> Bool
     {
         let blob = Descriptor(mediaType: "", digest: SHA256.hash([1]), size: 1)
-        let wanted = Download(PartSet(SHA256.hash([2]), [blob], key: nil), try File.sealed(name: "blob", [1]))
+        let wanted = Download(
+            PartSet(blob, key: LayerKey(secret: SHA256.hash([2]))), try File.sealed(name: "blob", [1]))
         let isFound = Atomic(false)
         for _ in 0..<5 where !isFound.load(ordering: .relaxed) {
             try await PullCluster().with(2, registry) { nodes in

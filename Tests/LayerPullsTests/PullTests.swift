@@ -194,6 +194,24 @@ import Testing
         }
     }
 
+    /// Such a record may hold another mirror's answer instead of the registry's.
+    @Test func aPublicManifestOfVersion1IsDeleted() async throws {
+        try await cluster.with(1, try RegistryFixture.start()) { nodes in
+            let path: String = nodes[0].directory + "/manifests"
+            let manifests = try PublicManifests(nodes[0].cluster, directory: path, policy: SharingPolicy())
+            let reference = "r.example/app@\(SHA256.hash([1]))"
+            let record = ManifestRecord(time: UInt64(WallClock.seconds), reference: reference, body: [1])
+            let names = [1, 2].map { SHA256.hash(Array("chunkd public manifest \($0)\0\(reference)".utf8)).hex }
+            for name in names {
+                try Directory.replaceFile(nodes[0].directory + "/record", record.encoded)
+                try Directory.rename(nodes[0].directory + "/record", to: path + "/" + name)
+                // The initializer's scan may have deleted it already.
+                try? manifests.restore(name)
+            }
+            #expect(try Directory.names(path) == [names[1]])
+        }
+    }
+
     @Test("a piece that does not come in time is an error")
     func slowRegistry() async throws {
         let registry = try RegistryFixture.start()

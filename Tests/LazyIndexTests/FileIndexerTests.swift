@@ -154,13 +154,6 @@ struct FileIndexerTests {
         #expect(try await !rig.has(file))
     }
 
-    @Test("an indexer that knows no files counts as having none")
-    func olderIndexer() async throws {
-        let client = IndexerClient(
-            IndexerRig.Connection { target, _ in (target.hasPrefix("/v1/index-uploads/") ? 400 : 500, []) })
-        #expect(try await client.files([SHA256.hash([])]).isEmpty)
-    }
-
     @Test("tar layers beyond the limit of an offer form further groups")
     func groups() {
         let layers = (0..<200).map { number in

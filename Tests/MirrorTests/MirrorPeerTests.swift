@@ -246,7 +246,8 @@ import Testing
         let all = try #require(RepositoryPattern("*"))
         try await with(2, registry, sharing: SharingPolicy(publicImages: [all])) { nodes in
             try await nodes[0].pull(image, authorization: MirrorRig.good)
-            #expect(nodes[0].sharedIDs.contains(.partSet(image.manifest, key: nil)))
+            let secret = LayerKey.ManifestSecret(host: image.repository.registry, manifest: image.document)
+            #expect(nodes[0].sharedIDs.contains(PartSet(image.descriptor(1), key: secret.key(of: image.digests[1])).id))
             nodes.sharing = SharingPolicy()
             try await nodes.restart(0)
             #expect(nodes[0].sharedIDs == [PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id])

@@ -14,7 +14,6 @@ struct PullPlanTests {
     @Test("an ordinary image is lazy with an index for every layer, and is otherwise pulled in full")
     func chunkd() {
         #expect(plan { _ in }.method == .lazy)
-        #expect(plan { $0.mayWait = false }.method == .lazy)
         #expect(plan { $0.missingLayers = 2 }.method == .full)
     }
 
@@ -25,7 +24,6 @@ struct PullPlanTests {
             ("snapshotter.unpacked", { $0.isExcluded = true }),
             ("trusts no indexer", { $0.trustsIndexer = false }),
             ("429", { $0.isRateLimited = true }),
-            ("cannot wait", { ($0.missingLayers, $0.mayWait) = (1, false) }),
         ]
         for (word, change) in cases {
             let normal: PullPlan = plan(change)

@@ -17,19 +17,13 @@ import Testing
             if number >= 100 { sizes.insert(try File(path: path, flags: O_RDONLY).size()) }
         }
         #expect(sizes.count <= 7, "the file is rewritten when it lacks an eighth")
-        await file.compact()
-        #expect(!Directory.exists(journal))
 
-        try Directory.replaceFile(journal, Array(#"{"torn":{"verd"#.utf8))
+        let log = try File(path: journal, flags: O_WRONLY | O_CREAT)
+        try log.writeAll(Array(("\n" + #"{"torn":{"verd"#).utf8), at: try log.size())
         await file.note(.restricted, on: "image 0")
         await file.note(.untested, on: "image 1")
         let restarted = VisibilityFile(directory: directory.path)
         #expect(await restarted.verdict(on: "image 0") == .restricted)
         for number in 1..<200 { #expect(await restarted.verdict(on: "image \(number)") == .anonymous) }
-
-        // An earlier release reads only the file.
-        await restarted.compact()
-        #expect(!Directory.exists(journal))
-        #expect(await VisibilityFile(directory: directory.path).verdict(on: "image 0") == .restricted)
     }
 }

@@ -19,7 +19,7 @@ import Testing
         for segments: UInt8 in [0, 65] { #expect(Inventory(encoded: bytes.dropLast(3) + [segments, 0, 2]) == nil) }
     }
 
-    @Test func imagesFollowWhatEarlierReleasesRead() throws {
+    @Test func imagesFollowTheLayers() throws {
         let holdings = try [1, 2].map { Holding(layer: try layer($0)) }
         var image = RetainedImage(
             id: try layer(9).id, repository: 7, member: 3, firstUsed: 4, lastUsed: 5,
@@ -39,30 +39,6 @@ import Testing
         }
         let inventory = Inventory(budget: 1, holdings: holdings, images: images)
         #expect(Inventory(encoded: inventory.encoded)?.images?.count == 1_536)
-    }
-
-    /// It would neither copy what it has refused, nor stop copying what it has admitted.
-    @Test func theVerdictsOfAnOlderHolderAreFollowed() throws {
-        let holders = try ["new", "old"].map {
-            RetentionHolder(name: try #require(NodeName($0)), zone: "", budget: 200)
-        }
-        let layers = try [1, 2].map { try layer($0) }
-        let images = layers.map { layer in
-            var image = RetainedImage(
-                id: layer.id, repository: layer.lastUsed, lastUsed: layer.lastUsed, layers: [layer.id])
-            image.supply = .whole
-            return image
-        }
-        let whole = Holding(layer: layers[0], held: SegmentSet(0..<4))
-        var bytes: [UInt8] = Inventory(budget: 200, holdings: [whole, Holding(layer: layers[1])]).encoded
-        // The last layer's verdict: the budget is full.
-        bytes[bytes.count - 1] = 4
-        var planner = RetentionPlanner(name: holders[0].name, zone: "", restored: [], now: .zero)
-        planner.setMembers(holders, now: .zero)
-        planner.receive(try #require(Inventory(encoded: bytes)), from: holders[1].name, requestedAt: .zero)
-        let actions = planner.plan(holdings: layers.map { Holding(layer: $0) }, images: images, budget: 200, now: .zero)
-        #expect(actions.downloads.map(\.layer) == Array(repeating: layers[0].id, count: 4))
-        #expect(actions.evict == [layers[1].id] && !actions.isThinning)
     }
 
     @Test func theOldestLayersBeyondTheLimitAreLeftOut() throws {

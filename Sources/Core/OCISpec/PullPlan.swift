@@ -25,8 +25,6 @@ package struct PullPlan: Equatable, Sendable {
         package var isRateLimited: Bool = false
         /// Layers that are not on the node and have no trusted index.
         package var missingLayers: Int = 0
-        /// The caller can wait while layers are being downloaded.
-        package var mayWait: Bool = true
 
         package init() {}
     }
@@ -48,10 +46,8 @@ package struct PullPlan: Equatable, Sendable {
                 (.containerd, "the registry has recently refused a manifest with status 429")
             } else if facts.missingLayers == 0 {
                 (.lazy, "every layer has a trusted index or is on the node")
-            } else if facts.mayWait {
-                (.full, "layers without a trusted index: \(facts.missingLayers)")
             } else {
-                (.containerd, "layers have no trusted index, and this chunksnap cannot wait for their download")
+                (.full, "layers without a trusted index: \(facts.missingLayers)")
             }
     }
 

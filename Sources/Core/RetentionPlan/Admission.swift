@@ -95,7 +95,7 @@ struct Admission {
         var taken: [(layer: Int, verdict: Verdict, charges: [Double])] = []
         for layer in layers {
             let candidate: Candidate = candidates[layer]
-            let verdict: Verdict = candidate.dictated ?? judge(candidate, in: left, isCurrent: isCurrent)
+            let verdict: Verdict = judge(candidate, in: left, isCurrent: isCurrent)
             guard verdict.copies > 0 else { return false }
             taken.append((layer, verdict, left.charge(candidate, copies: verdict.copies)))
         }
@@ -127,7 +127,7 @@ struct Admission {
     private mutating func addSecondCopies() {
         var seen: Set<Int> = []
         let layers: [Int] = decisions.filter(\.isAdmitted).flatMap { images[$0.image].layers }.filter {
-            verdicts[$0] == .oneCopy && candidates[$0].dictated == nil && seen.insert($0).inserted
+            verdicts[$0] == .oneCopy && seen.insert($0).inserted
         }
         let existing = Set(layers.filter { candidates[$0].hasDuplicates && !candidates[$0].isSingle })
         let margin: Double = capacities.reduce(0) { $0 + Double($1) } * Self.margin

@@ -19,8 +19,6 @@ struct Candidate {
     var held: [SegmentSet]
     /// Whether a holder's last plan gave it only one copy.
     var hadOneCopy = false
-    /// The verdict of a holder of release 0.4.0, which would not follow any other.
-    var dictated: Verdict?
 
     /// Whether the holders have all of it between them.
     var isComplete: Bool { layer.allSegments.lacking(1, in: held).isEmpty }

@@ -24,11 +24,6 @@ struct HolderView {
         }
     }
 
-    /// Whether a holder of release 0.4.0 is present.
-    var hasOlderHolders: Bool { holders.contains(where: Self.isOlder) }
-
-    private static func isOlder(_ peer: HolderRoster.Peer) -> Bool { peer.isPresent && peer.inventory?.images == nil }
-
     var candidates: (layers: [Candidate], images: [CandidateImage]) {
         let (layers, positions) = self.layers
         var images: [CandidateImage] = []
@@ -48,7 +43,7 @@ struct HolderView {
                 if image.isOpen { images[place].sites.insert(site) }
             }
         }
-        // Release 0.4.0 lists no images.
+        // An inventory at its limit of images has layers that belong to none.
         let covered = Set(images.flatMap(\.layers))
         for (index, layer) in layers.map(\.layer).enumerated() where !covered.contains(index) {
             let image = RetainedImage(
@@ -89,11 +84,6 @@ struct HolderView {
                 }
                 candidates[position].held[index] = holding.held
                 if holding.verdict == .oneCopy { candidates[position].hadOneCopy = true }
-                if Self.isOlder(holders[index]), holding.verdict != .noHolder,
-                    holding.verdict.copies >= candidates[position].dictated?.copies ?? 0
-                {
-                    candidates[position].dictated = holding.verdict
-                }
                 if (layer.lastUsed, layer.repository) > (known.lastUsed, known.repository) {
                     candidates[position].layer = layer
                 }

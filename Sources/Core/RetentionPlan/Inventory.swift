@@ -16,7 +16,7 @@ package struct Inventory: Equatable, Sendable {
     package let isDraining: Bool
     /// Ordered by id.
     package let holdings: [Holding]
-    /// Ordered by id. Nil from release 0.4.0, and in the part that other nodes than holders get.
+    /// Ordered by id. Nil in the part that other nodes than holders get.
     package let images: [RetainedImage]?
 
     /// Leaves out invalid and repeated items, and images whose layers are not listed. Beyond the limits, what is held

@@ -34,7 +34,7 @@ struct Placement {
         let (candidates, listed) = view.candidates
         let admission = Admission.decide(candidates, listed, capacities: view.sites.map(\.capacity))
         self.init(view, candidates, listed, admission, .none)
-        for pressure in [Pressure.missingCopies, .existingCopies] where !view.hasOlderHolders {
+        for pressure in [Pressure.missingCopies, .existingCopies] {
             guard zip(admission.decisions, images).contains(where: { $0.isCurrent && $0.isAdmitted && !$1.isAdmitted })
             else { break }
             self = Placement(view, candidates, listed, admission, pressure)
@@ -59,11 +59,8 @@ struct Placement {
             verdicts = verdicts.map { $0 == .twoCopies ? .oneCopy : $0 }
         }
         let wanted: [Verdict] = verdicts
-        // Release 0.4.0 would not take the segments that others give up.
-        if !view.hasOlderHolders {
-            thinning = Thinning(
-                images.map(\.candidate), verdicts: verdicts, needsStep: pressure == .existingCopies, &assignment)
-        }
+        thinning = Thinning(
+            images.map(\.candidate), verdicts: verdicts, needsStep: pressure == .existingCopies, &assignment)
         placeAll()
         // Holders must agree whether or not they have seen the evictions happen.
         if verdicts != wanted, thinning.steps.isEmpty {
@@ -85,10 +82,8 @@ struct Placement {
 
     /// Admission does not ensure that an image can be placed: the free room may be on too few holders.
     private mutating func place(_ layers: [Int], of rank: Int) {
-        // Room is about to become free, or older holders decide what goes.
-        if !thinning.steps.isEmpty || layers.contains(where: { candidates[$0].dictated != nil }) {
-            return placeWhatFits(layers)
-        }
+        // Room is about to become free.
+        if !thinning.steps.isEmpty { return placeWhatFits(layers) }
         if placeEvicting(layers, of: rank, mayEvictCurrent: false) { return }
         // A holder that is away may bring room.
         if layers.contains(where: { candidates[$0].eligible.contains { !sites[$0].isOpen } }) {
@@ -129,8 +124,7 @@ struct Placement {
     private func takesRoom(_ rank: Int, on sites: Set<Int>) -> Bool {
         images[rank].isAdmitted
             && images[rank].candidate.layers.contains { layer in
-                !isPlaced[layer] && candidates[layer].dictated == nil
-                    && sites.contains { !candidates[layer].held[$0].isEmpty }
+                !isPlaced[layer] && sites.contains { !candidates[layer].held[$0].isEmpty }
             }
     }
 

@@ -8,7 +8,7 @@ package struct RetainedLayer: Equatable, Sendable {
     package static let maxBytes: UInt64 = 1 << 42
 
     package let id: WireID
-    /// The same for all layers of a repository. Release 0.4.0 ranks layers by it and `lastUsed`.
+    /// The hash of the repository of its latest image.
     package var repository: UInt64
     /// The size of one copy on disk.
     package let bytes: UInt64

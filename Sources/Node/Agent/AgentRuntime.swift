@@ -247,6 +247,7 @@ package final class AgentRuntime: Sendable {
     }
 
     private func serve() async throws {
+        await Migrations.importOrigins(in: images.dependencies.catalogue)
         await preheater.restore()
         await images.restoreShare(settings)
         await images.evictor.kept.restore(from: settings.stateDirectory)
@@ -294,9 +295,6 @@ package final class AgentRuntime: Sendable {
                     background.addTask { await self.startup.run() }
                     background.addTask { await self.shareStoredBlobs() }
                     background.addTask { await self.services.followRemovals() }
-                    background.addTask {
-                        await self.images.dependencies.publicManifests?.reviewEarlierRecords(with: self.registry)
-                    }
                     for await _ in self.stopping.stream {}
                     background.cancelAll()
                 }

@@ -29,8 +29,7 @@ final class PortRetainer: Sendable {
         }
         guard isNews else { return }
         do throws(AgentError) { try await gate.keepPorts(files) } catch {
-            // chunkgate takes no ports of a pod's network, where no other user could take them anyway. An older
-            // chunkgate cannot keep ports.
+            // chunkgate takes no ports of a pod's network, where no other user could take them anyway.
             logger.debug("chunkgate cannot reserve the ports", metadata: ["error": "\(error)"])
         }
     }

@@ -64,9 +64,23 @@ package final class Catalogue: Sendable {
     package func repositories() async throws(CatalogueError) -> Set<String> {
         try await read { database in
             try String.fetchSet(
-                database, sql: "SELECT repository FROM origin UNION SELECT repository FROM image WHERE repository <> ''"
-            )
+                database, sql: "SELECT repository FROM origin UNION SELECT repository FROM \(Self.withoutOrigins)")
         }
+    }
+
+    private static let withoutOrigins = "image WHERE repository <> '' AND manifest NOT IN (SELECT manifest FROM origin)"
+
+    /// The images whose only known repository is the one in their own row: 0.1.0 wrote them, or their origins were lost.
+    package func imagesWithoutOrigins() async throws(CatalogueError) -> [CatalogueImage] {
+        try await read { database in
+            let rows = try Row.fetchAll(database, sql: "SELECT * FROM \(Self.withoutOrigins)")
+            return try rows.compactMap { try Self.image($0, database) }
+        }
+    }
+
+    /// Adds repositories to a recorded image. Among those that were proven at the same time, the first comes first.
+    package func addOrigins(_ origins: [CatalogueOrigin], to manifest: Digest) async throws(CatalogueError) {
+        try await write { try Self.record(origins, of: manifest.hex, $0) }
     }
 
     /// The references that begin with `prefix`, by the digests of their images.
@@ -163,18 +177,6 @@ package final class Catalogue: Sendable {
                     (SELECT rowid FROM origin WHERE manifest = ?1 \(originOrder) LIMIT \(maxOrigins))
                 """,
             arguments: [manifest])
-        try setFirst(manifest, database)
-    }
-
-    /// Writes the best repository into the image's row, since the previous release knows only that one.
-    private static func setFirst(_ manifest: String, _ database: Database) throws {
-        try database.execute(
-            sql: """
-                UPDATE image SET repository = coalesce(
-                    (SELECT repository FROM origin WHERE manifest = ?1 \(originOrder) LIMIT 1), repository)
-                WHERE manifest = ?1
-                """,
-            arguments: [manifest])
     }
 
     /// Forgets those repositories of an image that no registry has confirmed, if there are others.
@@ -186,7 +188,6 @@ package final class Catalogue: Sendable {
                         AND EXISTS (SELECT * FROM origin WHERE manifest = ?1 AND provenAt > 0)
                     """,
                 arguments: [manifest.hex])
-            try Self.setFirst(manifest.hex, database)
         }
     }
 
@@ -317,7 +318,7 @@ package final class Catalogue: Sendable {
         var origins = try rows("SELECT repository, provenAt FROM origin WHERE manifest = ? \(originOrder)")
             .map { CatalogueOrigin($0[0], provenAt: $0[1]) }
         let repository: String = row["repository"]
-        // The previous release wrote this image, and the disk was full when this process started.
+        // One of `imagesWithoutOrigins`.
         if origins.isEmpty, !repository.isEmpty { origins = [CatalogueOrigin(repository, provenAt: 0)] }
         return CatalogueImage(
             manifest: manifest, origins: origins, references: references, lastUsed: row["lastUsed"],

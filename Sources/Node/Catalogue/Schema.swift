@@ -58,12 +58,11 @@ enum Schema {
                 """)
     }
 
-    /// Adds the tables and indexes that came after version 1. There is no migration, since the previous release must still be
-    /// able to open the file. Its changes are taken over here.
+    /// Adds the optional tables and indexes. They are outside the migrator, so that the previous release can still open
+    /// the file.
     /// - Parameter isAlone: the disk is full. Missing tables are kept in memory then.
     static func extend(_ database: Database, isAlone: Bool) throws {
-        let isNew = try !database.tableExists("origin")
-        if isNew {
+        if try !database.tableExists("origin") {
             if isAlone { try database.execute(sql: "PRAGMA temp_store = MEMORY") }
             try database.create(table: "origin", options: isAlone ? .temporary : []) { table in
                 let manifest = table.column("manifest", .text).notNull()
@@ -100,43 +99,5 @@ enum Schema {
                     CREATE INDEX IF NOT EXISTS image_on_pinned ON image (manifest) WHERE pinned
                     """)
         }
-        if isNew || !isAlone { try takeOverRepositories(database) }
-    }
-
-    /// Images of the previous release name one repository: the last that was requested, whether it has the image or
-    /// not. The others are found among the references. A tag was resolved by its registry, so that one had the image.
-    private static func takeOverRepositories(_ database: Database) throws {
-        let images = try Row.fetchAll(
-            database,
-            sql: """
-                SELECT manifest, repository, lastUsed FROM image WHERE repository <> '' AND NOT EXISTS
-                    (SELECT * FROM origin WHERE origin.manifest = image.manifest
-                        AND origin.repository = image.repository)
-                """)
-        let statement = try database.makeStatement(
-            sql: """
-                INSERT INTO origin (manifest, repository, provenAt) VALUES (?, ?, ?)
-                ON CONFLICT (manifest, repository) DO UPDATE SET provenAt = max(provenAt, excluded.provenAt)
-                """)
-        for image in images {
-            let (manifest, lastUsed): (String, Double) = (image["manifest"], image["lastUsed"])
-            let names = try String.fetchAll(
-                database, sql: "SELECT name FROM reference WHERE manifest = ?", arguments: [manifest])
-            for name in names {
-                let (repository, hasTag) = split(name)
-                try statement.execute(arguments: [manifest, repository, hasTag ? lastUsed : 0])
-            }
-            try statement.execute(arguments: [manifest, image["repository"] as String, 0])
-        }
-    }
-
-    /// The repository of a reference as the catalogue has it, and whether a tag led to the image.
-    static func split(_ name: String) -> (repository: String, hasTag: Bool) {
-        let path = name.prefix { $0 != "@" }
-        // A colon before the last slash belongs to a port.
-        guard let slash = path.lastIndex(of: "/"), let colon = path[slash...].firstIndex(of: ":") else {
-            return (String(path), false)
-        }
-        return (String(path[..<colon]), path.endIndex == name.endIndex)
     }
 }

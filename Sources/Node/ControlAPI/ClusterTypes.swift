@@ -115,7 +115,7 @@ package struct UnansweredNode: Codable, Equatable, Sendable {
     package var name: String
     package var zone: String
     package var version: String
-    /// `dead`, `unreachable`, `timeout`, `refused`, `busy`, `older_version`, `invalid_response`, `not_asked` or `no_agent`.
+    /// `dead`, `unreachable`, `timeout`, `refused`, `busy`, `invalid_response`, `not_asked` or `no_agent`.
     package var reason: String
     /// Why its agent's pod has not started, if the controller knows.
     package var installerReason: String?

@@ -28,29 +28,17 @@ package final class ControlClient: Sendable {
     package func mount(_ request: MountRequest) async throws(ControlError) -> MountReply {
         try await post("/v1/mounts", request)
     }
-    /// `progress` as for `prefetch`. An older chunkd reports none, and gives up after three minutes.
+    /// `progress` as for `prefetch`.
     package func mount(
         _ request: MountRequest, progress: @escaping ControlCall.Progress
-    ) async throws(ControlError) -> MountReply {
-        do throws(ControlError) { return try await stream("/v1/mounts/stream", request, progress) } catch {
-            guard Self.isUnknownRoute(error) else { throw error }
-        }
-        return try await mount(request)
-    }
-    /// Whether chunkd is too old for models. A newer one knows the route, and rejects the empty request.
-    package func predatesModels() async -> Bool {
-        do throws(ControlError) {
-            let _: MountReply = try await call(.post, "/v1/mounts/stream", Array("{}".utf8), isBrief: true)
-            return false
-        } catch { return Self.isUnknownRoute(error) }
-    }
+    ) async throws(ControlError) -> MountReply { try await stream("/v1/mounts/stream", request, progress) }
     package func umount(_ request: UmountRequest) async throws(ControlError) -> UmountReply {
         try await post("/v1/umounts", request, isBrief: true)
     }
-    /// Nil if chunkd is too old for it, or cannot use the reference. Repeating the call would not help then.
+    /// Nil if chunkd cannot use the reference. Repeating the call would not help then.
     package func notePulled(_ request: PulledImageRequest) async throws(ControlError) -> PulledImageReply? {
         do throws(ControlError) { return try await post("/v1/pulled-images", request, isBrief: true) } catch {
-            guard error.code == .invalidRequest || Self.isUnknownRoute(error) else { throw error }
+            guard error.code == .invalidRequest else { throw error }
             return nil
         }
     }
@@ -62,11 +50,7 @@ package final class ControlClient: Sendable {
     package func version() async throws(ControlError) -> VersionReply { try await get("/v1/version") }
     package func residency() async throws(ControlError) -> ResidencyReply { try await get("/v1/residency") }
     package func cluster(_ request: ClusterRequest = ClusterRequest()) async throws(ControlError) -> ClusterReply {
-        do throws(ControlError) { return try await post("/v1/cluster", request) } catch {
-            guard error.code == .notFound else { throw error }
-            throw ControlError(
-                .notFound, "this version of chunkd has no cluster view", hint: "upgrade and restart chunkd")
-        }
+        try await post("/v1/cluster", request)
     }
     package func events(_ request: EventsRequest) async throws(ControlError) -> EventsReply {
         try await post("/v1/events", request)
@@ -103,13 +87,7 @@ package final class ControlClient: Sendable {
     /// `progress` as for `prefetch`.
     package func retain(
         _ request: RetainRequest, progress: @escaping ControlCall.Progress
-    ) async throws(ControlError) -> RetainReply {
-        do throws(ControlError) { return try await stream("/v1/retain", request, progress) } catch {
-            guard Self.isUnknownRoute(error) else { throw error }
-            throw ControlError(
-                .unsupported, "this version of chunkd cannot retain images", hint: "upgrade and restart chunkd")
-        }
-    }
+    ) async throws(ControlError) -> RetainReply { try await stream("/v1/retain", request, progress) }
 
     /// `progress` as for `prefetch`.
     package func verify(
@@ -127,11 +105,6 @@ package final class ControlClient: Sendable {
     ) async throws(ControlError) -> TraceReply { try await stream("/v1/traces", request, progress) }
 
     // MARK: - Exchanges
-
-    /// Older releases use the same code for an unknown route and an unknown image.
-    private static func isUnknownRoute(_ error: ControlError) -> Bool {
-        error.code == .notFound && error.message.hasPrefix("no route ")
-    }
 
     private func get<Reply: Decodable>(_ path: String) async throws(ControlError) -> Reply {
         try await call(.get, path, nil, isBrief: true)

@@ -33,9 +33,6 @@ package struct ControlRoute: Sendable {
         stream("/v1/container-pulls", containerPull, "For chunksnap: mounts an image that containerd is pulling.") {
             try await $0.pullForContainers($1, progress: $2)
         },
-        post("/v1/container-images", "container_image", "For an older chunksnap: the same, by polling.") {
-            try await $0.containerImage($1)
-        },
         post(
             "/v1/snapshotter-counters", "snapshotter_counters",
             "For chunksnap: reports its counters, which chunkd exports."

@@ -16,8 +16,6 @@ package protocol ControlService: Sendable {
     func pullForContainers(
         _ request: ContainerPullRequest, progress: @escaping @Sendable (ProgressReport) -> Void
     ) async throws -> ContainerPullReply
-    /// The same for an older chunksnap. Every outcome but `mounted` is thrown.
-    func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply
     /// Publishes chunksnap's counters as metrics.
     func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply
     func noteErrors(_ request: ToleratedErrorsRequest) async throws -> SnapshotterCountersReply
@@ -95,10 +93,6 @@ package struct ControlError: Error, Codable, Equatable, Sendable, CustomStringCo
         case unreachable
         /// chunkgate does not answer. HTTP 503.
         case gateAway
-        /// An image for containers was built by chunkd but cannot be mounted now. HTTP 503.
-        case imageFailed
-        /// The layers of an image for containers are still being pulled: the same request has to come again. HTTP 522.
-        case stillPulling
         /// The cache is full and nothing can be evicted. HTTP 507.
         case noSpace
         /// Not done in time. HTTP 504.
@@ -120,8 +114,7 @@ package struct ControlError: Error, Codable, Equatable, Sendable, CustomStringCo
             case .busy: 429
             case .agentAway, .internal: 500
             case .integrity, .unauthorized, .unreachable: 502
-            case .gateAway, .imageFailed: 503
-            case .stillPulling: 522
+            case .gateAway: 503
             case .deadline: 504
             case .noSpace: 507
             }

@@ -96,29 +96,6 @@ package struct UmountReply: Codable, Equatable, Sendable {
     }
 }
 
-/// `POST /v1/container-images`: an older chunksnap asks for an image that containerd names and that is not on the
-/// node. It reads only the status: every outcome of `POST /v1/container-pulls` but `mounted` is an error here, and
-/// `stillPulling` means that the request has to come again.
-package struct ContainerImageRequest: Codable, Equatable, Sendable {
-    package var manifestDigest: Digest
-    /// The reference that containerd was asked to pull. The image is fetched from there.
-    package var reference: String
-    /// The image's first layer. It shows whether chunkd built the image when the manifest cannot be fetched.
-    package var firstLayer: Digest?
-    /// The chain ID of a layer of an OCI image (OCI image-spec `config.md`). Only this layer and those below it are
-    /// mounted, as an image of their own.
-    package var chain: Digest?
-    /// Whether the client repeats its request after `stillPulling`. Only then are layers without an index pulled in full.
-    package var repeats: Bool?
-}
-
-/// Answer to `POST /v1/container-images`.
-package struct ContainerImageReply: Codable, Equatable, Sendable {
-    package var manifestDigest: Digest
-
-    package init(manifestDigest: Digest) { self.manifestDigest = manifestDigest }
-}
-
 // MARK: - Images
 
 /// One data blob of an image in the gate's cache.

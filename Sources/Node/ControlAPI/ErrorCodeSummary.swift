@@ -13,8 +13,6 @@ extension ControlError.Code {
         case .unauthorized: "The registry rejected the credentials."
         case .unreachable: "The registry is unreachable."
         case .gateAway: "chunkgate is unavailable."
-        case .imageFailed: "For an older chunksnap: a native image cannot be mounted now."
-        case .stillPulling: "For an older chunksnap: the layers are being pulled; repeat the request."
         case .noSpace: "The cache is full and nothing can be evicted."
         case .deadline: "The call timed out."
         case .agentAway: "Reported by chunkctl only: chunkd is unreachable."

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// The parts of `problems` and `traffic` that follow from the other fields. chunkctl uses them with an older chunkd.
+/// The parts of `problems` and `traffic` that follow from the other fields.
 extension StatReply {
     /// Shorter waits are normal for a lazy read.
     private static let slowReadSeconds: Double = 10

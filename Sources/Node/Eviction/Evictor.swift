@@ -278,8 +278,7 @@ package struct Evictor {
         if dependencies.gate.isAbsent { return 0 }
         var freed: UInt64 = 0
         do { freed = try await dependencies.gate.removeLayers(but: Set(locks.neededLayers.joined())) } catch {
-            // An earlier chunkgate does not know the request.
-            if (error as? AgentError)?.errno != ENOSYS { ToleratedErrors.note("cannot remove unused layers", error) }
+            ToleratedErrors.note("cannot remove unused layers", error)
         }
         dependencies.metrics.evictedBytes.increment(by: freed)
         if freed > 0 { dependencies.logger.info("layers without an image removed", metadata: ["bytes": "\(freed)"]) }

@@ -4,7 +4,6 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
-import Glibc
 import ImageState
 import LinuxSystem
 
@@ -25,9 +24,9 @@ package final class KeptImages {
     private var confirmed: Set<Digest> = []
     /// Whether the gate's markers were read. A list that is sent before would remove them.
     private var knowsMarkers: Bool = false
-    private var released: ReleasedWithheldList?
+    private var list: WithheldList?
     /// What that list has on the disk, if this agent has written it or has read images from it.
-    private var saved: ReleasedWithheldList.Contents?
+    private var saved: Set<Digest>?
 
     package nonisolated init(
         _ dependencies: ImageDependencies, _ table: ImageTable, _ locks: ImageLocks, _ preheat: PreheatHolds
@@ -37,37 +36,35 @@ package final class KeptImages {
 
     /// Call it before the gate is connected.
     package func restore(from stateDirectory: String) async {
-        let list = ReleasedWithheldList(directory: stateDirectory + "/agent")
-        released = list
-        guard let retained: Set<Digest> = await dependencies.disk.run({ list.retained() }) else { return }
+        let list = WithheldList(stateDirectory: stateDirectory)
+        self.list = list
+        guard let retained: Set<Digest> = await dependencies.disk.run({ list.load() }) else { return }
         for image in retained { table.apply(.retained, to: image) }
-        saved = .retained(retained)
+        saved = retained
     }
 
     /// Call it before the gate's images enter the table. Only this agent changes the markers, so they are read once.
-    package func readMarkers(of images: [GateProtocol.ImageInfo]) async throws {
+    package func readMarkers() async throws {
         guard !knowsMarkers else { return }
-        var withheld: Set<Digest>? = try await dependencies.gate.withheldImages()
-        if withheld == nil, saved != nil { withheld = await dependencies.disk.run { [released] in released?.others() } }
-        for image in withheld ?? Set(images.map(\.manifest)) { table.apply(.marked, to: image) }
+        for image in try await dependencies.gate.withheldImages() { table.apply(.marked, to: image) }
         knowsMarkers = true
     }
 
     /// Throws unless a retained image is public, or is withheld even after a crash. Call it before the gate stores it.
     package func withhold(_ image: Digest) async throws(AgentError) {
         await sendToGate()
-        guard isPublic(image) || confirmed.contains(image) && saved?.withholds(image) == true else {
+        guard isPublic(image) || confirmed.contains(image) && saved?.contains(image) == true else {
             throw AgentError(.incomplete, "cannot withhold private image \(image) from this node's pods")
         }
     }
 
     private func isPublic(_ image: Digest) -> Bool { dependencies.cluster?.images.isPublic(image) == true }
 
-    private func save(_ contents: ReleasedWithheldList.Contents) async {
-        guard let released, saved != contents else { return }
+    private func save(_ images: Set<Digest>) async {
+        guard let list, saved != images else { return }
         await tolerating("cannot save the list of withheld images") { () async throws -> Void in
-            try await dependencies.disk.run { try released.save(contents) }
-            saved = contents
+            try await dependencies.disk.run { try list.save(images) }
+            saved = images
         }
     }
 
@@ -90,18 +87,17 @@ package final class KeptImages {
         let fetched: [Digest] = locks.held.keys.filter { table.status(of: $0).isWhole }
         let images: Set<Digest> = preheat.images.union(pinned).union(fetched).union(shares)
         let withheld: Set<Digest> = table.possiblyRetained.filter { !isPublic($0) }
-        await save(withheld.isSubset(of: table.retained) ? .retained(withheld) : .unknown)
+        await save(withheld.intersection(table.retained))
         guard lastSent?.connection != gate.number || lastSent?.images != images || lastSent?.withheld != withheld else {
             return
         }
-        // An earlier chunkgate leaves every removal to this process, and logs each request that it does not know.
         do {
             try await dependencies.gate.keepImages(images, withheld: withheld)
             confirmed = withheld
+            lastSent = (gate.number, images, withheld)
         } catch {
-            (confirmed, lastSent) = ([], nil)
-            guard (error as? AgentError)?.errno == ENOSYS else { return }
+            confirmed = []
+            lastSent = nil
         }
-        lastSent = (gate.number, images, withheld)
     }
 }

@@ -4,8 +4,6 @@ import Integrity
 /// The messages about the files of models between nodes and the cluster's indexer: docs/internals/formats/lazy.md,
 /// "Files in the cluster store".
 package enum FileIndexProtocol {
-    /// An older indexer answers 400 below this path. On an unknown route it would drop the connection, and the node's
-    /// other pulls would then skip it as unavailable.
     static let prefix: String = IndexProtocol.uploadPath + "files/"
     static let lookupPath: String = prefix + "lookups"
     static let offerPath: String = prefix + "offers"

@@ -83,8 +83,6 @@ package struct IndexerClient: Sendable {
             let answer: (status: Int, body: [UInt8]) = try await connection.post(
                 FileIndexProtocol.lookupPath, try OCIJSON.encode($0), limit: FileIndexProtocol.maxLookupAnswer,
                 isUrgent: true)
-            // An older indexer knows no files.
-            if answer.status == 400 { return [] }
             return try OCIJSON.decode([FileIndexProtocol.IndexedFile].self, from: try Self.body(of: answer))
         }
         return answers.flatMap { $0 }
@@ -96,9 +94,6 @@ package struct IndexerClient: Sendable {
         let offer: FileIndexProtocol.Offer = FileIndexProtocol.Offer(reference: "\(model)", files: files)
         let response: (status: Int, body: [UInt8]) = try await connection.post(
             FileIndexProtocol.offerPath, try OCIJSON.encode(offer), limit: IndexProtocol.pieceSize, isUrgent: false)
-        guard response.status != 400 else {
-            throw LazyIndexError.indexer("status 400: upgrade the indexer to a release that indexes models")
-        }
         let answer: FileIndexProtocol.OfferAnswer = try OCIJSON.decode(
             FileIndexProtocol.OfferAnswer.self, from: try Self.body(of: response))
         guard answer.states.count == files.count else {

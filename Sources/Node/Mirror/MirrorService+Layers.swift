@@ -63,25 +63,15 @@ extension MirrorService: LocalBlobs {
 
     /// Announces an image's cached blobs under their keys. Those of a public image also have one that takes no sample.
     func shareBlobs(of manifest: Digest) async {
-        guard let table = dependencies.cluster?.partTable, let image = imageTable.withLock({ $0[manifest] }),
+        guard dependencies.cluster != nil, let image = imageTable.withLock({ $0[manifest] }),
             let sharing = image.sharing
         else { return }
         let cache: BlobCache = dependencies.cache
         let (own, layers): ([Descriptor], [OCIImage.Layer]) = await dependencies.disk.run { [self] in
-            // Otherwise an older list of blobs could replace a newer one.
-            announcing.withLock { _ in
-                let own: [Descriptor] = image.blobs.filter {
-                    cache.stored($0) != nil && cache.isKnown($0.digest, in: image.repository.name)
-                }
-                let forOlderPeers: [StoredParts?] = [
-                    StoredParts(blobs: image.blobs, of: manifest, key: nil, allowed: own, in: cache),
-                    own.contains { $0.size > LayerPieces.size }
-                        ? StoredParts(layers: image.layers, of: manifest, key: nil, allowed: own, in: cache)
-                        : nil,
-                ]
-                for case let parts? in forOlderPeers where sharing.isPublic { table.add(parts) }
-                return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
+            let own: [Descriptor] = image.blobs.filter {
+                cache.stored($0) != nil && cache.isKnown($0.digest, in: image.repository.name)
             }
+            return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
         }
         let hasLayerKeys: Bool = dependencies.sharing.sharesLayers(of: image.repository.name)
         for blob in own {
@@ -109,10 +99,9 @@ extension MirrorService: LocalBlobs {
     /// Withdraws the names that come from a public image's manifest.
     func withdraw(_ image: MirrorImageTable.Image) {
         guard image.sharing?.isPublic == true else { return }
-        let keys: [LayerKey] = image.blobs.map { image.secret.key(of: $0.digest) }
-        let ids: [WireID] = [.partSet(image.manifest, key: nil), .layers(image.manifest, key: nil)]
-        for id in ids + keys.map({ .layers($0.name, key: $0.key) }) {
-            dependencies.cluster?.partTable.remove(id, of: dependencies.cache)
+        for blob in image.blobs {
+            let key: LayerKey = image.secret.key(of: blob.digest)
+            dependencies.cluster?.partTable.remove(.layers(key.name, key: key.key), of: dependencies.cache)
         }
     }
 

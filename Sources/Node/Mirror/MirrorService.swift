@@ -48,8 +48,6 @@ final class MirrorService: HTTPResponder {
     let reviewing: Mutex<Task<Void, Never>?> = Mutex(nil)
     /// The answer to a pull's request waits for this.
     let pullObserver: Mutex<PullObserver?> = Mutex(nil)
-    /// Held while cached layers are announced.
-    let announcing = Mutex(())
     /// When the last request for a manifest or a blob arrived.
     let lastRequest: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     let isStopped = Atomic(false)

@@ -128,7 +128,6 @@ package struct RegistryClient: Sendable {
     /// Ends the transfer thread. Running operations fail.
     package func shutDown() async {
         await transfers.shutDown()
-        await configuration.visibility?.close()
     }
 
     private struct TokenAnswer: Decodable {

@@ -25,8 +25,8 @@ import Testing
         #expect(asked == [names[3], names[0]])
         survey.finish(names[3], failure: nil)
         survey.finish(names[3], failure: .timeout)
-        survey.finish(names[0], failure: .olderVersion)
-        #expect(survey.isFinished && survey.failures == [names[0]: .olderVersion, names[1]: .dead])
+        survey.finish(names[0], failure: .invalidResponse)
+        #expect(survey.isFinished && survey.failures == [names[0]: .invalidResponse, names[1]: .dead])
     }
 
     @Test func reportsAreBoundedInBothDirections() throws {

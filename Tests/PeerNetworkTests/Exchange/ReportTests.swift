@@ -12,7 +12,7 @@ import Testing
         func failure() async -> String? {
             if case .failure(let failure) = await client.report(of: endpoint) { "\(failure)" } else { nil }
         }
-        #expect(await Wait.eventually(.seconds(60)) { await failure() == "olderVersion" })
+        #expect(await Wait.eventually(.seconds(60)) { await failure() == "invalidResponse" })
         await node.server.stop()
         #expect(await Wait.eventually(.seconds(60)) { await failure() == "unreachable" })
         await client.shutDown()

@@ -34,7 +34,7 @@ struct TestImage {
     /// Pushes an image with one blob of `raw`. Images with the same `raw` and another `bootstrap` share their blob.
     static func push(
         _ raw: [UInt8], to reference: String, compressed: Bool, chunkSize: Int = 256 << 10, bootstrap: UInt8 = 7,
-        layer: Digest? = nil, host: String, credential: RegistryCredential? = nil
+        host: String, credential: RegistryCredential? = nil
     ) async throws -> TestImage {
         let client = RegistryClient(
             configuration: RegistryConfiguration(hosts: [
@@ -79,7 +79,7 @@ struct TestImage {
                 blobs: [
                     ChunkdImage.Blob(
                         descriptor: blob, compression: compressed ? .zstd : .raw, rawSize: UInt64(raw.count),
-                        index: try await put(index), seekTable: compressed ? SHA256.hash(table) : nil, layer: layer)
+                        index: try await put(index), seekTable: compressed ? SHA256.hash(table) : nil)
                 ]))
         let bytes = try OCIJSON.encode(manifest)
         let digest = try await client.pushManifest(bytes, mediaType: MediaTypes.ociManifest, to: target)

@@ -78,7 +78,7 @@ final class FakeGate: Sendable {
         var hello = 0
         var ports: [File] = []
         var indexerAuthorities: UInt64 = 0
-        /// The list of the withheld images. Nil for a gate without markers.
+        /// The list of the withheld images. Nil until one is sent.
         var withheld: File?
     }
 
@@ -123,11 +123,6 @@ final class FakeGate: Sendable {
     /// Reservations of the agent's ports.
     var keptPorts: [File] { state.withLock { $0.ports } }
     func setIndexerAuthorities(_ count: UInt64) { state.update { $0.indexerAuthorities = count } }
-    /// Makes it a gate that remembers and reports the withheld images.
-    func keepMarkers() throws {
-        let none: File = try File.memory(name: "withheld")
-        state.update { $0.withheld = none }
-    }
     func withholds(_ image: Digest) throws -> Bool {
         let list: [UInt8] = try state.withLock { $0.withheld }?.contents(limit: 1 << 20) ?? []
         return list.split(separator: 0x0A).contains(Array(image.hex.utf8)[...])
@@ -284,7 +279,8 @@ final class FakeGate: Sendable {
                     try? socket.send(GateProtocol.encode(Self.refusal(0, "").0, number: number), descriptors: [file])
                     continue
                 }
-                if request == .keepImages, message.descriptors.isEmpty, let list = self.state.withLock({ $0.withheld })
+                if request == .keepImages, message.descriptors.isEmpty,
+                    let list = self.state.withLock({ $0.withheld }) ?? (try? File.memory(name: "withheld"))
                 {
                     try? socket.send(GateProtocol.encode(Self.refusal(0, "").0, number: number), descriptors: [list])
                     continue
@@ -356,9 +352,8 @@ final class FakeGate: Sendable {
                 }
                 return [(.blocked(waits), true)]
             case .reserve, .requireReservations: return [Self.refusal(0, "")]
-            case .keepImages where files.isEmpty: return [Self.refusal(EINVAL, "an earlier chunkgate")]
             case .keepImages:
-                if state.withheld != nil { state.withheld = files.last }
+                state.withheld = files.last
                 return [Self.refusal(0, "")]
             case .extendDeadline, .heartbeat, .findReads: return [Self.refusal(0, "")]
             case .keepPorts:
@@ -367,7 +362,7 @@ final class FakeGate: Sendable {
             case .beginLayer, .appendLayer, .endLayer, .layerIndex, .layerHeaders, .offerLayer, .removeLayers,
                 .openOCIImage, .openPull:
                 return [Self.refusal(ENOENT, "no ordinary images here")]
-            case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "an earlier chunkgate")]
+            case .openNamed, .beginFile, .resumeFile: return [Self.refusal(ENOSYS, "no models or named blobs here")]
             case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .snapshotterHello, .checkChain,
                 .findLayer, .addLayer, .mountLayers, .mapLayers, .awaitDeletion, .endPull, .migrateSnapshots,
                 .removeRecord, .findLease:

@@ -57,6 +57,9 @@ final class LayerGate: Sendable {
                     var draft: File?
                     if case .beginFile(let file, _) = request {
                         draft = self.models.withLock { $0[file.layerID]?.draft }
+                    } else if case .resumeFile(let layer, _) = request {
+                        // It keeps nothing of earlier downloads.
+                        draft = self.models.withLock { $0[layer]?.draft }
                     }
                     try? socket.send(GateProtocol.encode(answer, number: number), descriptors: draft.map { [$0] } ?? [])
                 }
@@ -75,8 +78,7 @@ final class LayerGate: Sendable {
     private func take(_ request: GateProtocol.Request, _ files: [File]) -> Int32 {
         switch request {
         case .appendLayer(let layer, count: 0): drafts.withLock { $0[layer] = nil }
-        // As an earlier chunkgate does.
-        case .resumeFile: return ENOSYS
+        case .resumeFile: return 0
         case .beginLayer(let layer) where dropsDrafts.withLock({ $0 }) && layers.contains(layer): return EEXIST
         case .appendLayer(let layer, _) where dropsDrafts.withLock({ $0 }):
             complete.withLock { _ = $0.insert(layer) }

@@ -14,7 +14,6 @@ package struct Survey: Sendable {
         case dead, unreachable, timeout, busy
         /// Either side rejected the other's certificate.
         case refused
-        case olderVersion = "older_version"
         case invalidResponse = "invalid_response"
         /// The survey ran out of time.
         case notAsked = "not_asked"

@@ -17,22 +17,13 @@ import Telemetry
 
 /// Mounts the images that chunksnap requests for containerd. It collects facts, and `PullPlan` decides. Thread-safe.
 final class PullHandler: Sendable {
-    struct Result {
-        let outcome: PullOutcome
-        /// Nil if the image is mounted.
-        var error: ControlError?
-    }
-
-    /// Called at intervals while the layers are being downloaded. Returns false to leave.
-    typealias Wait = @Sendable (_ elapsed: Duration) -> Bool
-
     /// How far a request has come.
-    private enum Stage { case full, lowerLayers, left }
+    private enum Stage { case full, lowerLayers }
 
     /// Time between two looks at a download.
     private static let pollInterval: Duration = .milliseconds(200)
     /// Time between two signs of life during a download. chunksnap gives up after 120 s without one.
-    static let progressInterval: Duration = .seconds(20)
+    private static let progressInterval: Duration = .seconds(20)
     /// Time after which a registry in trouble is not asked again, since the pull shows no progress meanwhile.
     private static let manifestTimeout: Duration = .seconds(5)
     /// Time after a 429 of Docker Hub for which chunkd leaves the remaining manifest requests to containerd.
@@ -57,24 +48,9 @@ final class PullHandler: Sendable {
         (self.metrics, self.logger) = (metrics, logger)
     }
 
-    /// Returns when containerd can have the lowest layer that it lacks, or the pull has ended.
-    func pull(_ request: ContainerPullRequest, progress: @escaping ControlCall.Progress) async throws
-        -> ContainerPullReply
-    {
-        let next: Monitor<Duration> = Monitor(Self.progressInterval)
-        let result: Result? = try await pull(request) { [self] elapsed in
-            guard elapsed >= next.withLock({ $0 }) else { return true }
-            next.withLock { $0 = elapsed + Self.progressInterval }
-            count(.pulling)
-            progress(ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 0, totalBytes: 0))
-            return true
-        }
-        return ContainerPullReply(outcome: result?.outcome ?? .undecided)
-    }
-
-    /// Nil if the caller left the download. Throws only if the reference is invalid or the task is cancelled.
-    /// - Parameter wait: nil if the caller cannot wait for a download.
-    func pull(_ request: ContainerPullRequest, wait: Wait?) async throws -> Result? {
+    /// Returns when containerd can have the lowest layer that it lacks, or the pull has ended. Throws only if the
+    /// reference is invalid or the task is cancelled.
+    func pull(_ request: ContainerPullRequest, progress: @escaping ControlCall.Progress) async throws -> PullOutcome {
         let reference: Reference
         do { reference = try Reference(request.reference) } catch {
             count(.undecided)
@@ -86,17 +62,13 @@ final class PullHandler: Sendable {
         do {
             try await images.sync.waitUntilReadyToPull()
             var facts: PullPlan.Facts = await images.containers.pullFacts(reference)
-            facts.mayWait = wait != nil
             let manifest: ResolvedManifest = try await manifest(for: request, reference, facts)
             if case .oci = manifest.content { kind = .oci } else { kind = .native }
             facts.isNative = kind == .native
             await images.recordIndexes(of: manifest.digest)
-            switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, wait) {
+            switch try await mount(manifest, name: ImageResolver.canonical(reference), request, facts, progress) {
             case .full: noteReady(manifest, reference)
-            case .lowerLayers: return Result(outcome: .mounted)
-            case .left:
-                count(.pulling)
-                return nil
+            case .lowerLayers: return .mounted
             }
         } catch {
             if Task.isCancelled {
@@ -104,7 +76,7 @@ final class PullHandler: Sendable {
                 logger.info("pull canceled", metadata: ["manifest": "\(request.manifestDigest)"])
                 throw CancellationError()
             }
-            return await result(after: error, kind, request, reference)
+            return await outcome(after: error, kind, request, reference)
         }
         // A pull has used megabytes of buffers. containerd does not wait for their return to the kernel.
         Task { [images] in await images.dependencies.disk.run { Heap.trim() } }
@@ -113,7 +85,7 @@ final class PullHandler: Sendable {
         logger.info(
             "mounted for containers",
             metadata: ["reference": "\(request.reference)", "manifest": "\(request.manifestDigest)"])
-        return Result(outcome: .mounted)
+        return .mounted
     }
 
     private func count(_ result: ContainerImageResult) { metrics.containerImages[result.rawValue].increment() }
@@ -128,7 +100,7 @@ final class PullHandler: Sendable {
 
     private func mount(
         _ manifest: ResolvedManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
-        _ wait: Wait?
+        _ progress: @escaping ControlCall.Progress
     ) async throws -> Stage {
         let work: @Sendable () async throws -> Void = { [images] in
             if facts.isNative {
@@ -156,10 +128,6 @@ final class PullHandler: Sendable {
             }
             return .full
         }
-        guard let wait else {
-            try await work()
-            return .full
-        }
         // Another repository may be slower, or not serve the image.
         func key(from chain: Digest?) -> String {
             "\(manifest.reference.name)@\(manifest.digest) \([chain, request.chain])"
@@ -172,31 +140,34 @@ final class PullHandler: Sendable {
             lower.lazy.compactMap { running[key(from: $0)] }.first
             ?? downloads.begin(key(from: request.fromChain), work).flight
         let stage = try await download.attend {
-            try await follow($0, of: manifest, until: request.chain == nil ? request.fromChain : nil, wait)
+            try await follow($0, of: manifest, until: request.chain == nil ? request.fromChain : nil, progress)
         }
-        return if let stage { stage } else { try await mount(manifest, name: name, request, facts, wait) }
+        return if let stage { stage } else { try await mount(manifest, name: name, request, facts, progress) }
     }
 
-    /// Waits until the download ends, containerd can have the layer `chain`, or the caller leaves.
+    /// Waits until the download ends, or containerd can have the layer `chain`.
     private func follow(
         _ download: SingleFlight<String, Void>.Flight, of manifest: ResolvedManifest, until chain: Digest?,
-        _ wait: @escaping Wait
+        _ progress: @escaping ControlCall.Progress
     ) async throws -> Stage {
-        try await withThrowingTaskGroup(of: Stage.self) { [images] group in
+        try await withThrowingTaskGroup(of: Stage.self) { group in
             group.addTask {
                 try await download.wait()
                 return .full
             }
             group.addTask {
-                let start: ContinuousClock.Instant = .now
-                repeat {
+                var nextReport = ContinuousClock.now + Self.progressInterval
+                while true {
                     try await Task.sleep(for: Self.pollInterval)
-                    if let chain, await images.containers.provides(chain, of: manifest) { return .lowerLayers }
-                } while wait(.now - start)
-                return .left
+                    if let chain, await self.images.containers.provides(chain, of: manifest) { return .lowerLayers }
+                    guard ContinuousClock.now >= nextReport else { continue }
+                    nextReport = .now + Self.progressInterval
+                    self.count(.pulling)
+                    progress(ProgressReport(phase: "pull", doneChunks: 0, totalChunks: 0, doneBytes: 0, totalBytes: 0))
+                }
             }
             defer { group.cancelAll() }
-            return try await group.next() ?? .left
+            return try await group.next() ?? .full
         }
     }
 
@@ -261,14 +232,14 @@ final class PullHandler: Sendable {
         images.containers.log(PullPlan(facts), ImageResolver.canonical(reference), image.manifestDigest)
     }
 
-    private func result(
+    private func outcome(
         after error: any Error, _ kind: PullPlan.Failure.Kind, _ request: ContainerPullRequest, _ reference: Reference
-    ) async -> Result {
+    ) async -> PullOutcome {
         // A reservation was refused. containerd would only fill the disk.
         if let refusal = error as? ControlError, refusal.code == .noSpace {
             report(refusal, request, .failed)
             metrics.pulls.abandon(reference.canonical, request.manifestDigest)
-            return Result(outcome: .noSpace, error: refusal)
+            return .noSpace
         }
         if DockerHub.aliases.contains(reference.registry), (error as? RegistryError)?.code == .rateLimited {
             dockerHubLimitedUntil.withLock { $0 = .now + Self.rateLimitPause }
@@ -281,7 +252,7 @@ final class PullHandler: Sendable {
         guard outcome == .leftToContainerd else {
             report(error, request, outcome)
             metrics.pulls.abandon(reference.canonical, request.manifestDigest)
-            return Result(outcome: outcome, error: ControlError.from(error))
+            return outcome
         }
         var facts: PullPlan.Facts = PullPlan.Facts()
         facts.obstacle = "\(error)"
@@ -294,9 +265,7 @@ final class PullHandler: Sendable {
         metrics.pulls.finish(
             reference.canonical, request.manifestDigest, as: .containerd, reason: HandoverReason(plan).rawValue)
         images.containers.log(plan, ImageResolver.canonical(reference), request.manifestDigest)
-        return Result(
-            outcome: outcome,
-            error: ControlError(.unsupported, "containerd has to pull \(request.reference): \(plan.reason)"))
+        return outcome
     }
 
     /// The kind of an image whose manifest could not be loaded.

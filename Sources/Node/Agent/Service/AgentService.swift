@@ -21,7 +21,6 @@ package final class AgentService: ControlService {
     let clusterStatus: ClusterStatus
     let cluster: ClusterNode?
     let bypassedPulls: BypassedPulls
-    private let legacyPulls: LegacyPullAdapter
     private let mounter: Mounter
     private let administration: ImageAdministration
     private let prefetcher: Prefetcher
@@ -60,7 +59,6 @@ package final class AgentService: ControlService {
             metrics: node.metrics, logger: node.logger)
         tagChecks = MirrorReach.tagChecks(settings)
         imageService = images
-        legacyPulls = LegacyPullAdapter(puller)
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
@@ -97,10 +95,7 @@ package final class AgentService: ControlService {
     package func pullForContainers(_ request: ContainerPullRequest, progress: @escaping ControlCall.Progress)
         async throws -> ContainerPullReply
     {
-        try await answering { try await puller.pull(request, progress: progress) }
-    }
-    package func containerImage(_ request: ContainerImageRequest) async throws -> ContainerImageReply {
-        try await answering { try await legacyPulls.pull(request) }
+        ContainerPullReply(outcome: try await answering { try await puller.pull(request, progress: progress) })
     }
     package func snapshotterCounters(_ request: SnapshotterCountersRequest) async throws -> SnapshotterCountersReply {
         node.metrics.snapshots.mirror(request)

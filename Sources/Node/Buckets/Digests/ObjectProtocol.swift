@@ -3,7 +3,6 @@ import Integrity
 
 /// The messages about objects between nodes and the cluster's indexer: docs/internals/formats/buckets.md, "The indexer".
 package enum ObjectProtocol {
-    /// An older indexer answers 400 here. On an unknown route it would drop the connection.
     package static let path: String = "/v1/index-uploads/files/objects"
     /// Limit of the objects in a query, and of the orders.
     static let (maxObjects, maxOrders): (Int, Int) = (128, 4)

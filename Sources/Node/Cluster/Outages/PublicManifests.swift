@@ -29,7 +29,7 @@ package final class PublicManifests: Sendable {
     /// The times of the stored records, by their names.
     private let stored: Mutex<[Digest: UInt64]> = Mutex([:])
 
-    /// Makes the directory, and takes over the records of an earlier process in the background.
+    /// Makes the directory, and restores the records of an earlier process in the background.
     package init(_ cluster: ClusterNode, directory: String, policy: SharingPolicy) throws {
         (metadata, view, disk) = (cluster.metadata, cluster.view, cluster.dependencies.disk)
         (self.policy, self.directory, tagAge) = (policy, directory, cluster.dependencies.settings.tagFallback)
@@ -45,12 +45,9 @@ package final class PublicManifests: Sendable {
         tolerating("cannot list the public manifests") { try Directory.names(directory) } ?? []
     }
 
-    /// Deletes the file if it is damaged or has expired. One that cannot be read stays.
+    /// Deletes the file if it is damaged, has expired or has another version. One that cannot be read stays.
     func restore(_ entry: String) throws {
-        if let name = Digest(hex: entry) {
-            if let record = try load(name, version: 2) { return announce(record) }
-            if try load(name, version: 1) != nil { return }
-        }
+        if let name = Digest(hex: entry), let record = try load(name) { return announce(record) }
         unlink("\(directory)/\(entry)")
     }
 
@@ -58,27 +55,6 @@ package final class PublicManifests: Sendable {
 
     /// Whether `cluster.tagFallback` is off, and would apply to this tag if the image is public.
     package func lacksFallback(for tag: Reference) -> Bool { !resolvesTags && policy.sharesLayers(of: tag.name) }
-
-    /// Takes over the records of 0.3.0, which took another mirror's answer for the registry's. Each is unused until its
-    /// registry has confirmed it.
-    package func reviewEarlierRecords(with registry: RegistryClient) async {
-        let names: [String] = await disk.run { [self] in entries() }
-        var clients: [String: RegistryClient] = [:]
-        for name in names.compactMap({ Digest(hex: $0) }) where !Task.isCancelled {
-            guard let record = await disk.run({ [self] in readUnconfirmed(name) }),
-                let reference = try? Reference(record.reference),
-                let digest = reference.digest ?? Digest(String(decoding: record.body, as: UTF8.self))
-            else { continue }
-            let client: RegistryClient = clients[reference.registry] ?? registry.anonymous(at: reference.registry)
-            clients[reference.registry] = client
-            // The Hub has no mirrors.
-            let consent: Consent =
-                reference.isInRegistry ? await client.consent(to: reference.byDigest(digest)) : .given
-            if consent == .unknown { continue }
-            if consent == .given, stored.withLock({ $0[Self.name(record.reference)] == nil }) { await store(record) }
-            await disk.run { [self] in _ = unlink(path(name)) }
-        }
-    }
 
     // MARK: - While the registry answers
 
@@ -201,8 +177,8 @@ package final class PublicManifests: Sendable {
 
     private static var now: UInt64 { UInt64(max(0, WallClock.seconds)) }
 
-    private static func name(_ reference: String, version: Int = 2) -> Digest {
-        SHA256.hash(Array("chunkd public manifest \(version)\0\(reference)".utf8))
+    private static func name(_ reference: String) -> Digest {
+        SHA256.hash(Array("chunkd public manifest 2\0\(reference)".utf8))
     }
 
     private func path(_ name: Digest) -> String { "\(directory)/\(name.hex)" }
@@ -221,19 +197,16 @@ package final class PublicManifests: Sendable {
         return .seconds(max(record.time, Self.now) - min(record.time, Self.now)) < ageLimit(of: reference)
     }
 
-    private func read(_ name: Digest) -> ManifestRecord? { read(name, version: 2) }
-    private func readUnconfirmed(_ name: Digest) -> ManifestRecord? { read(name, version: 1) }
-
-    private func read(_ name: Digest, version: Int) -> ManifestRecord? {
-        tolerating("cannot read a public manifest", mayBeMissing: true) { try load(name, version: version) }
+    private func read(_ name: Digest) -> ManifestRecord? {
+        tolerating("cannot read a public manifest", mayBeMissing: true) { try load(name) }
     }
 
     /// Nil unless the record is whole and current. It blocks.
-    private func load(_ name: Digest, version: Int) throws -> ManifestRecord? {
+    private func load(_ name: Digest) throws -> ManifestRecord? {
         let file = try File(path: path(name), flags: O_RDONLY | O_NOFOLLOW)
         guard try file.size() <= ManifestRecord.maxBytes else { return nil }
         let bytes: [UInt8] = try file.contents(limit: ManifestRecord.maxBytes)
-        guard let record = ManifestRecord(decoding: bytes), Self.name(record.reference, version: version) == name,
+        guard let record = ManifestRecord(decoding: bytes), Self.name(record.reference) == name,
             isCurrent(record),
             (try? Reference(record.reference))?.digest.map({ $0 == SHA256.hash(record.body) }) ?? true
         else { return nil }

@@ -4,21 +4,21 @@ import Integrity
 import OCISpec
 import PeerNetwork
 
-/// The numbered blobs, pieces or documents that peers find under one wire ID. A value.
+/// The numbered parts, pieces or documents that peers find under one wire ID. A value.
 ///
 /// The content index treats a set like a blob of chunks. So one record says which parts a node has, and the
 /// rendezvous names another node for each of them.
 package struct PartSet: Sendable {
     enum Kind {
-        case imageBlobs, layerPieces, filePieces, nativeParts, documents
+        case layerPieces, filePieces, nativeParts, documents
 
         /// Whether each part is a whole file, and the set's owner announces it instead of `PartTable`.
         var isMetadata: Bool { self == .nativeParts || self == .documents }
     }
 
     private enum Contents {
-        /// A nil digest is an unused number. Metadata has no sizes.
-        case listed([Digest?], sizes: [UInt64]?)
+        /// A nil digest is an unused number.
+        case listed([Digest?])
         /// One blob can have too many pieces to list.
         case pieces(layer: Digest, size: UInt64)
         /// Any number may be requested.
@@ -38,24 +38,6 @@ package struct PartSet: Sendable {
     private let contents: Contents
     /// The fetch tree of all parts; nil if each has its own.
     private var tree: UInt64?
-
-    /// The config and layers of an image in the manifest's order, each digest once. Only releases up to 0.4.0 request these.
-    package init(_ manifest: Digest, _ blobs: [Descriptor], key: ManifestKey?) {
-        id = .partSet(manifest, key: key)
-        self.key = key
-        kind = .imageBlobs
-        contents = .listed(blobs.map(\.digest), sizes: blobs.map(\.size))
-    }
-
-    /// The pieces of all layers of an image. Only releases up to 0.4.0 request these.
-    package init(_ manifest: Digest, _ pieces: LayerPieces, key: ManifestKey?) {
-        id = .layers(manifest, key: key)
-        self.key = key
-        kind = .layerPieces
-        contents = .listed(
-            pieces.all.map { WireID.piece(UInt32($0.number), of: $0.layer.digest) },
-            sizes: pieces.all.map { UInt64(LayerPieces.range(of: $0.number, in: $0.layer.size).count) })
-    }
 
     /// The pieces of a compressed blob under its key.
     package init(_ blob: Descriptor, key: LayerKey, hasOneTree: Bool = false) {
@@ -78,7 +60,7 @@ package struct PartSet: Sendable {
         id = firstBlob
         self.key = key
         kind = .nativeParts
-        contents = .listed(digests, sizes: nil)
+        contents = .listed(digests)
     }
 
     /// - Parameter name: the manifest's digest, or the name of a layer's key.
@@ -92,7 +74,7 @@ package struct PartSet: Sendable {
     /// The number of chunks that stand for the set in the content index.
     package var count: Int {
         switch contents {
-        case .listed(let digests, _): kind == .nativeParts ? 1 : digests.count
+        case .listed: 1
         case .pieces(_, let size): LayerPieces.count(in: size)
         case .documents: SharedMetadata.chunkCount
         }
@@ -116,7 +98,7 @@ package struct PartSet: Sendable {
     /// The part that a request names; nil if the name is not valid between these two nodes. This is the access check of
     /// every request and complaint.
     func number(in asked: PartRequest, asker: NodeName, supplier: NodeName) -> Int? {
-        if key == nil, case .listed(let digests, _) = contents {
+        if key == nil, case .listed(let digests) = contents {
             // A public name is the digest, and says by itself which part it is.
             return digests.firstIndex { $0.map { WireID($0) } == asked.part }
         }
@@ -126,7 +108,7 @@ package struct PartSet: Sendable {
 
     private var numbers: Range<Int> {
         switch contents {
-        case .listed(let digests, _): digests.indices
+        case .listed(let digests): digests.indices
         case .pieces: 0..<count
         case .documents: 0..<Int.max
         }
@@ -134,7 +116,7 @@ package struct PartSet: Sendable {
 
     private func digest(of number: Int) -> Digest? {
         switch contents {
-        case .listed(let digests, _): digests[number]
+        case .listed(let digests): digests[number]
         case .pieces(let layer, _): WireID.piece(UInt32(number), of: layer)
         case .documents(let name): WireID.document(UInt32(clamping: number), of: name)
         }
@@ -142,9 +124,8 @@ package struct PartSet: Sendable {
 
     private func size(of number: Int) -> UInt64? {
         switch contents {
-        case .listed(_, let sizes): sizes?[number]
         case .pieces(_, let size): UInt64(LayerPieces.range(of: number, in: size).count)
-        case .documents: nil
+        case .listed, .documents: nil
         }
     }
 }

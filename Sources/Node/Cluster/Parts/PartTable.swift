@@ -172,7 +172,7 @@ package final class PartTable: Sendable {
     /// Handles a complaint, if it is about a part that the peer may request.
     func check(_ complaint: PeerComplaint, from peer: NodeName) async {
         for (provider, number) in matches(PartRequest(complaint), peer) {
-            if [.imageBlobs, .layerPieces].contains(provider.parts.kind) {
+            if provider.parts.kind == .layerPieces {
                 view.logger.warning("a peer reported a corrupt layer", metadata: ["peer": "\(peer)"])
             }
             await provider.handleComplaint(about: number, from: peer)

@@ -23,25 +23,21 @@ extension GateClient {
     package func beginFile(_ content: FileContent, again: Bool = false) async throws(AgentError) -> File? {
         do throws(AgentError) { return try await file(.beginFile(content, again: again), timeout: Self.slowCall) } catch
         {
-            if error.errno == EEXIST { return nil }
-            guard error.errno == ENOSYS else { throw error }
-            throw AgentError(
-                .gateRefused, "this node's chunkgate is too old to mount models: upgrade it", errno: ENOSYS)
+            guard error.errno == EEXIST else { throw error }
+            return nil
         }
     }
 
     /// Continues a file that was just begun from what earlier downloads with this right have left, and keeps it for later
-    /// ones. Returns the descriptor that replaces the draft's; nil if the gate is too old for that.
-    package func resumeFile(_ layer: Digest, right: Digest) async throws(AgentError) -> File? {
+    /// ones. Returns the descriptor that replaces the draft's.
+    package func resumeFile(_ layer: Digest, right: Digest) async throws(AgentError) -> File {
         while true {
-            do throws(AgentError) {
-                // The first call waits for a sync.
-                let reply = try await call(.resumeFile(layer, right: right), timeout: .seconds(600))
-                guard case .reply(_, let left, _) = reply.events.last, let file = reply.files.first else {
-                    throw Self.unexpected(reply.events)
-                }
-                if left == 0 { return file }
-            } catch  where error.errno == ENOSYS { return nil }
+            // The first call waits for a sync.
+            let reply = try await call(.resumeFile(layer, right: right), timeout: .seconds(600))
+            guard case .reply(_, let left, _) = reply.events.last, let file = reply.files.first else {
+                throw Self.unexpected(reply.events)
+            }
+            if left == 0 { return file }
         }
     }
 
@@ -52,10 +48,8 @@ extension GateClient {
             guard case .reply(_, let bytes, _) = reply.events.last else { throw Self.unexpected(reply.events) }
             return bytes
         } catch {
-            // An older gate keeps nothing, and the download reports one that is unavailable.
-            if error.errno != ENOSYS, error.code != .gateAway {
-                ToleratedErrors.note("cannot read the size of an unfinished file", error)
-            }
+            // The download reports a gate that is unavailable.
+            if error.code != .gateAway { ToleratedErrors.note("cannot read the size of an unfinished file", error) }
             return 0
         }
     }
@@ -131,13 +125,8 @@ extension GateClient {
         try await call(.keepImages, descriptors: [try Self.list(images), try Self.list(withheld)])
     }
 
-    /// The images that the gate withholds. Nil from an earlier chunkgate, which does not tell.
-    package func withheldImages() async throws -> Set<Digest>? {
-        let list: File
-        do throws(AgentError) { list = try await file(.keepImages, timeout: Self.slowCall) } catch {
-            guard error.errno == EINVAL || error.errno == ENOSYS else { throw error }
-            return nil
-        }
+    package func withheldImages() async throws -> Set<Digest> {
+        let list: File = try await file(.keepImages, timeout: Self.slowCall)
         let lines: [ArraySlice<UInt8>] = try list.contents(limit: Limits.maxManifestSize).split(separator: 0x0A)
         return Set(lines.compactMap { Digest(hex: String(decoding: $0, as: UTF8.self)) })
     }
@@ -167,23 +156,16 @@ extension GateClient {
     /// The same without storing its bootstrap, which only a mount of the whole image needs.
     package func openWithoutBootstrap(_ manifest: Digest, documents: [File]) async throws -> Opened {
         let marker: File = try File.sealed(name: "deferred", [UInt8]())
-        do throws(AgentError) {
-            return try await openOCIImage(manifest, mount: false, documents: documents + [marker])
-        } catch {
-            // That is also an earlier chunkgate's answer to the marker.
-            guard error.errno == ENOENT else { throw error }
-        }
-        return try await openOCIImage(manifest, mount: false, documents: documents)
+        return try await openOCIImage(manifest, mount: false, documents: documents + [marker])
     }
 
     /// The names that the gate has for the blobs of a built image, or that it will give them when `wished` are asked for.
-    /// Nil when it names blobs by their digests only.
-    package func names(of manifest: Digest, wished: [Digest]) async -> [Digest]? {
+    package func names(of manifest: Digest, wished: [Digest]) async -> [Digest] {
         do throws(AgentError) {
             return try await openImage(manifest, mount: false, names: wished, descriptors: []).info.blobs.map(\.digest)
         } catch {
             // Any trouble shows when the image is opened.
-            return error.errno == ENOSYS ? nil : wished
+            return wished
         }
     }
 }

@@ -2,7 +2,7 @@ import ChunkCore
 import ControlAPI
 import Glibc
 
-// The previous release's chunkgate, which may still run during an upgrade, reserves nothing and so refuses nothing.
+// The chunkgate of 0.5.0, which may still run during an upgrade, reserves nothing and so refuses nothing.
 extension GateClient {
     /// Has the gate allocate the space of these blobs' absent chunks. Returns the bytes that have to be freed first:
     /// 0 if it is done, or `GateProtocol.exceedsDisk`.

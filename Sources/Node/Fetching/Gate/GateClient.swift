@@ -215,7 +215,7 @@ package final class GateClient: Sendable {
         try await open(.openImage(manifest: manifest, mount: mount, blobCount: UInt32(blobCount)), descriptors)
     }
 
-    /// Like `openImage`, with names for the blobs of a new image. An earlier chunkgate fails with ENOSYS.
+    /// Like `openImage`, with names for the blobs of a new image.
     package func openImage(
         _ manifest: Digest, mount: Bool, names: [Digest], descriptors: [File]
     ) async throws(AgentError) -> Opened {
@@ -247,7 +247,7 @@ package final class GateClient: Sendable {
     }
 
     /// Has the gate report what containers have read of a complete layer. Returns the time that this took it, or nil
-    /// if it is too old for that.
+    /// if its unit denies `mincore`.
     package func findReads(_ blob: UInt32) async throws(AgentError) -> Duration? {
         do throws(AgentError) {
             let events = try await call(.findReads(blob: blob)).events

@@ -136,27 +136,12 @@ struct ImagePuller {
         guard let copies = peers.copies, copies.keys.applies(to: manifest) else { return }
         _ = try? await backgroundSemaphore.run(manifest.request.reference.name) { @Sendable in
             guard await table.states[manifest.digest] != nil else { return }
-            guard await copies.keys.complete(manifest, unclaimed: await unclaimed(in: manifest)) else { return }
+            let unclaimed = await Migrations.unclaimedLayers(of: manifest, in: table)
+            guard await copies.keys.complete(manifest, unclaimed: unclaimed) else { return }
             dependencies.cluster?.images.add(await copies.announce(manifest), to: manifest.digest)
-            // An earlier release kept attestations only with the image.
-            for layer in await indexes.sources.exchange?.storedIndex(of: manifest.digest)?.layers ?? [] {
-                if await !copies.hasAttestation(layer.pair) {
-                    await copies.keep(attestation: Array(layer.attestation.utf8), of: layer.pair)
-                }
-            }
+            await Migrations.copyAttestations(of: manifest.digest, from: indexes.sources.exchange, to: copies)
         }
         await offers?.begin(layersOf: manifest, copies)
-    }
-
-    /// The layers of a restored image that only its registry lists. Nothing else shows where an earlier release got them.
-    private func unclaimed(in manifest: ResolvedManifest) -> Set<Digest> {
-        guard manifest.request.isRestored else { return [] }
-        let contested: [BlobKey] = manifest.keys.filter { key in
-            table.states.images(with: key).contains {
-                table.states[$0]?.repository?.registry != manifest.request.reference.registry
-            }
-        }
-        return Set(manifest.storedLayers.map(\.diffID)).subtracting(contested.map(\.blob))
     }
 
     private nonisolated func report(

@@ -259,7 +259,6 @@ final class Holder {
         updateSuppliers()
         var listed: [RetainedImage] = []
         var all: [WireID: Holding] = [:]
-        var repositories: [WireID: Set<UInt64>] = [:]
         let isListedElsewhere: (WireID) -> Bool = { [others] id in
             others.values.contains { $0.inventory[id]?.isRefused == false }
         }
@@ -279,17 +278,14 @@ final class Holder {
             for layer in entry.offer.layers {
                 let id = WireID(layer.id)
                 if isRefused, all[id] != nil { continue }
-                if !isRefused { repositories[id, default: []].insert(image.repository) }
                 let held: UInt64 = isRefused ? 0 : images.claims[layer.id, default: 0] & (layers[id]?.complete ?? 0)
                 all[id] = Holding(
                     layer: RetainedLayer(
-                        id: id, repository: 0, bytes: layer.bytes,
+                        id: id, repository: isRefused ? 0 : image.repository, bytes: layer.bytes,
                         segmentCount: layer.segments.count, lastUsed: entry.offer.lastUsed),
                     held: SegmentSet((0..<layer.segments.count).filter { held >> $0 & 1 == 1 }), isRefused: isRefused)
             }
         }
-        // For holders of release 0.4.0, in which a flood would otherwise age the layers that it shares with others.
-        for (id, hashes) in repositories { all[id]?.layer.repository = hashes.reduce(0, &+) }
         return (Array(all.values), listed)
     }
 

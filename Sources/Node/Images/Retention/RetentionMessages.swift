@@ -34,7 +34,7 @@ struct RetentionOffer: Codable, Equatable, Sendable {
     var reference: String
     /// Unix seconds.
     var lastUsed: UInt64
-    /// Whether a container or a mount uses it. Nil if the sender only retains it, and from release 0.4.0.
+    /// Whether a container or a mount uses it. Nil if the sender only retains it.
     var isInUse: Bool?
     /// From a holder: when it was first used, and a hash of the only member that has offered it, or 0.
     var firstUsed: UInt64?

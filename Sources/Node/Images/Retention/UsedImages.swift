@@ -22,7 +22,7 @@ final class UsedImages {
     }
 
     private nonisolated static let learningTime: Duration = .seconds(720)
-    /// Images in use count as used at the start of each such period, in seconds. Release 0.4.0 knows of no other use.
+    /// Images in use count as used at the start of each such period, in seconds.
     private static let period: UInt64 = 3600
 
     /// Time in which holders find an index: after this node's upload, or from an indexer that pulls by itself.

@@ -60,7 +60,7 @@ package final class GateSync {
         guard let gate = dependencies.gate.current, gate.number == connection else { return }
         do {
             let images = try await dependencies.gate.list()
-            try await evictor.kept.readMarkers(of: images)
+            try await evictor.kept.readMarkers()
             guard self.connection == connection else { return }
             // A mount that was under way has maybe opened its image on this connection, before or after the gate made
             // its list.

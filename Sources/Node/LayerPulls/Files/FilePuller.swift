@@ -189,7 +189,7 @@ package final class FilePuller: Sendable {
         let isAdmitted: Bool = await ledger.admits(job.access, to: job.layer)
         defer { if job.isDuplicate || pieces.phase != .verified { pieces.enter(.abandoned) } }
         while let begun = try await layers.gate.beginFile(job.file.content, again: !isAdmitted) {
-            let draft: File = job.file.size > LayerPieces.size ? try await resume(job) ?? begun : begun
+            let draft: File = job.file.size > LayerPieces.size ? try await resume(job) : begun
             let isResumed: Bool = try draft.size() > 0
             guard let mismatch = try await attempt(pieces, draft) else { return }
             // What an earlier download has left may be wrong, which is no fault of this one's sources.
@@ -205,7 +205,7 @@ package final class FilePuller: Sendable {
         }
     }
 
-    private func resume(_ job: Job) async throws -> File? {
+    private func resume(_ job: Job) async throws -> File {
         do { return try await layers.gate.resumeFile(job.layer, right: job.access.right) } catch {
             await Task { await layers.gate.giveUpLayer(job.layer) }.value
             throw error

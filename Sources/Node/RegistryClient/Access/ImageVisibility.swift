@@ -36,9 +36,6 @@ package final class ImageVisibility: Sendable {
 
     var problem: String? { file.problem }
 
-    /// Leaves all records where earlier releases find them.
-    func close() async { await file.compact() }
-
     /// Records are per manifest: a repository that was public may have become private before its next image.
     private static func key(_ image: Reference) -> String? { image.digest.map { "\(image.name)@\($0)" } }
 

@@ -59,12 +59,6 @@ final class VisibilityFile: Sendable {
         if new != nil || problem != nil { await onOwnThread { self.save(new.map { [key: $0] }) } }
     }
 
-    /// Moves the journal into the file.
-    func compact() async {
-        guard records.withLock({ $0 != nil }) else { return }
-        await onOwnThread { self.save(nil) }
-    }
-
     private func loadIfNeeded() async { if records.withLock({ $0 == nil }) { await onOwnThread { self.load() } } }
 
     /// A missing or damaged file, and a torn line, count as empty.

@@ -185,7 +185,7 @@ enum ClusterText {
     private static let reasons: [String: String] = [
         "dead": "declared dead by the cluster", "unreachable": "connection failed", "timeout": "timed out",
         "refused": "certificate rejected: see chunkctl peers", "busy": "too many requests",
-        "older_version": "its version has no cluster view", "invalid_response": "invalid response",
+        "invalid_response": "invalid response",
         "not_asked": "not asked before the time limit", "no_agent": "its agent has not started",
     ]
 

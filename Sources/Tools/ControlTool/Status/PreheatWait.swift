@@ -23,8 +23,8 @@ struct PreheatWait {
                 "\(ClusterText.name(of: entry)) is ready on \(entry.completeCount) of \(entry.nodeCount) nodes "
                     + "(\(ClusterText.unfinished(entry)))\(error)")
         }
-        // Dead nodes, older versions and nodes without an agent do not preheat. Any other node might still be downloading.
-        let unknown: [String] = reply.unanswered.filter { !["dead", "older_version", "no_agent"].contains($0.reason) }
+        // Dead nodes and nodes without an agent do not preheat. Any other node might still be downloading.
+        let unknown: [String] = reply.unanswered.filter { !["dead", "no_agent"].contains($0.reason) }
             .map(\.name)
         if !unknown.isEmpty { found.append("no answer from \(ClusterText.list(unknown))") }
         return found

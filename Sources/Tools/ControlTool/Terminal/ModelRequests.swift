@@ -52,20 +52,13 @@ enum ModelRequests {
         }
     }
 
-    /// Runs a call, and clarifies errors that would mislead: an older chunkd takes a model's reference for a typing
-    /// mistake, sudo hides the user's token, and a model may be on the node with another selection.
+    /// Runs a call, and clarifies errors that would mislead: sudo hides the user's token, and a model may be on the node
+    /// with another selection.
     static func explaining<Reply>(
         _ text: String, _ client: ControlClient, isLocal: Bool = false, _ call: () async throws -> Reply
     ) async throws -> Reply {
         do { return try await call() } catch let error as ControlError {
             guard let reference = try? Reference(text) else { throw error }
-            if error.code == .invalidRequest, reference.originKind == .hub || reference.selection != .all,
-                await client.predatesModels()
-            {
-                throw ControlError(
-                    .unsupported, "this version of chunkd supports neither hf:// nor file selections",
-                    hint: "upgrade and restart chunkd")
-            }
             if error.code == .unauthorized, reference.originKind == .hub, Environment.all["SUDO_USER"] != nil,
                 try hub(for: text)?.token == nil
             {

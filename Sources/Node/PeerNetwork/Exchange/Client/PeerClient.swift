@@ -28,8 +28,7 @@ package final class PeerClient: Sendable {
         package var firstByte = Duration.seconds(3)
         /// Time for a whole gossip exchange. The prober sets shorter limits.
         package var gossip = Duration.seconds(5)
-        /// Limits of chunk requests at once per peer, on demand and ahead. A peer of version 0.1.0 accepts 32
-        /// connections from a node and then refuses gossip too: 8 + 12 for chunks, 8 for layers and 4 for gossip.
+        /// Limits of chunk requests at once per peer, on demand and ahead.
         package var onDemandPerPeer = 8
         package var prefetchPerPeer = 12
         /// Limits of idle connections that are kept for chunks and for gossip, all peers together.
@@ -197,7 +196,6 @@ package final class PeerClient: Sendable {
         }
         switch result.head.status {
         case 200: return Result { try NodeReport(decoding: result.body) }.mapError { _ in .invalidResponse }
-        case 404: return .failure(.olderVersion)
         case 503: return .failure(.busy)
         default: return .failure(.invalidResponse)
         }
@@ -273,7 +271,7 @@ package final class PeerClient: Sendable {
         }
     }
 
-    /// Whether a peer lets a probe on a new connection time out. An older release answers with a short 404.
+    /// Whether a peer lets a probe on a new connection time out.
     package func ignoresProbe(_ peer: PeerEndpoint, inSmallPackets: Bool, within time: Duration) async -> Bool {
         var http: PeerHTTP.Call = PeerHTTP.Call(.get, PeerCall.probe.target)
         // This priority has connections of its own, so the probe waits for no other request.

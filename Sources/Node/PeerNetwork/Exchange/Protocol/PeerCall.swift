@@ -32,7 +32,7 @@ package struct ChunkRequest: Sendable, Equatable {
     package var fetch: Bool
     /// The trace of the request and the span that asks. Nil when there was none, or none that could be parsed.
     package var trace: TraceContext?
-    /// Nil when the asker takes only raw chunks, as older releases do.
+    /// Nil when the asker takes only raw chunks.
     package var compression: CompressionOffer?
     /// It counts only beside `compression`.
     package var deltas: DeltaOffer?
@@ -60,8 +60,8 @@ package struct ChunkRequest: Sendable, Equatable {
 package struct PartRequest: Sendable, Equatable {
     /// The name of the part between asker and supplier, made like the name of a chunk.
     package var part: WireID
-    /// Its number among the image's parts, or among the OCI image's blobs. Nodes of an earlier release send none:
-    /// they name parts of public images by their digests alone.
+    /// Its number among the image's parts, or among the blob's pieces. A part of a public image needs none, since its
+    /// digest names it.
     package var at: Int?
     /// The image's first blob, or the OCI image. The nodes that are registered for it have the parts, or soon
     /// will.

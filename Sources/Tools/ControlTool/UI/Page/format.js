@@ -26,7 +26,7 @@ const PHRASES = new Map(Object.entries({
   makingRoom: "freeing disk space",
 }));
 
-/** Turns an identifier such as `peerJoined` or `older_version` into words. */
+/** Turns an identifier such as `peerJoined` or `not_asked` into words. */
 export const words = (code) => PHRASES.get(code) ?? code.replace(/(?<=[a-z])(?=[A-Z])|_/g, " ").toLowerCase();
 
 /** How an image was pulled. */
