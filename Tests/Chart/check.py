@@ -107,7 +107,7 @@ def check_pod(pod, values):
     readers = [container["name"] for container in pod["initContainers"] + pod["containers"]
                if any(mount["name"] == "hub-token" for mount in container["volumeMounts"])]
     expect(readers == (["agent"] if values["hub"]["tokenSecret"] else []), f"the Hub token is mounted in {readers}")
-    if values["containerd"]["mirror"]:
+    if said["CONTAINERD_MIRROR"] == "true":
         extra = values["agent"]["extraVolumeMounts"]
         expect(all(mount in gate["volumeMounts"] for mount in extra), "gate: cannot copy the registries' authorities")
 
@@ -156,8 +156,7 @@ def rendered(values_file, rendered_file):
             expect(merged(made, over.get("chunkd", {})) == made, "a key of the agent's configuration is lost")
             (pathlib.Path(rendered_file).parent / "config.yaml").write_text(document["data"]["config.yaml"])
             serves = made.get("snapshotter", {}).get("enabled", False)
-            expect(serves or not values["containerd"]["register"], "containerd is told of a socket that nothing serves")
-    expect(("RuntimeClass" in kinds) == values["containerd"]["register"], "a RuntimeClass without its runtime, or the reverse")
+            expect(serves or not values["containerd"]["defaultSnapshotter"], "containerd is told of a socket that nothing serves")
     expect(("CSIDriver" in kinds) == values["csi"]["enabled"], "a CSIDriver without its driver, or the reverse")
     if not over:
         # What a security team sees first: no CA key in the chart or in a pod, no control plane, containerd left alone.
@@ -167,7 +166,7 @@ def rendered(values_file, rendered_file):
         agents = next(pod for pod in pods if "initContainers" in pod)
         expect(not any(runs_on(pod, NODES["a tainted control plane"]) for pod in pods), "pods run on the control plane")
         said = {variable["name"]: variable.get("value") for variable in agents["initContainers"][0]["env"]}
-        consents = ["REMOVE_STATE", "CONTAINERD_DEFAULT", "CONTAINERD_REGISTER", "CONTAINERD_RESTART", "CSI"]
+        consents = ["CONTAINERD_DEFAULT", "CONTAINERD_MIRROR", "CSI"]
         expect(all(said[name] == "false" for name in consents), "the defaults go too far")
 
 
@@ -182,7 +181,7 @@ def leaves(value, path):
 def sources():
     templates = "".join(path.read_text() for path in sorted((chart / "templates").iterdir()))
     for path in leaves(values_with({}), []):
-        used = any(re.search(r"(\.Values\.|\$(?=containerd))" + r"\.".join(path[:end]) + r"(?![A-Za-z.])", templates)
+        used = any(re.search(r"\.Values\." + r"\.".join(path[:end]) + r"(?![A-Za-z.])", templates)
                    for end in range(1, len(path) + 1))
         expect(used, f"value {'.'.join(path)} is not used")
     for name, over in {

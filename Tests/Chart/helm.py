@@ -46,7 +46,8 @@ def discovery() -> dict[str, Any]:
         "/apis": {"kind": "APIGroupList", "groups": groups},
     }
     for name, kinds in KINDS.items():
-        resources = [{"name": kind.lower() + "s", "kind": kind, "namespaced": kind not in CLUSTER_SCOPED} for kind in kinds]
+        resources = [{"name": kind.lower() + ("es" if kind.endswith("s") else "s"), "kind": kind, "namespaced": kind not in CLUSTER_SCOPED}
+                     for kind in kinds]
         documents["/api/v1" if name == "v1" else f"/apis/{name}"] = {"groupVersion": name, "resources": resources}
     return documents
 
@@ -59,6 +60,7 @@ class APIServer(http.server.BaseHTTPRequestHandler):
     daemon_set: Any = None
     pods: ClassVar[list[Any]] = []
     spiffe_ids: ClassVar[list[Any]] = []
+    runtime_classes: ClassVar[list[Any]] = []
 
     def do_GET(self) -> None:
         body = {
@@ -66,6 +68,9 @@ class APIServer(http.server.BaseHTTPRequestHandler):
             "/api/v1/nodes": {"apiVersion": "v1", "kind": "NodeList", "items": APIServer.nodes},
             "/api/v1/namespaces/chunkd/secrets/chunkd-ca": APIServer.secret,
             "/api/v1/namespaces/chunkd/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
+            "/api/v1/pods": {"apiVersion": "v1", "kind": "PodList", "items": APIServer.pods},
+            "/apis/node.k8s.io/v1/runtimeclasses": {
+                "apiVersion": "node.k8s.io/v1", "kind": "RuntimeClassList", "items": APIServer.runtime_classes},
             "/apis/spire.spiffe.io/v1alpha1/clusterspiffeids": {
                 "apiVersion": "spire.spiffe.io/v1alpha1", "kind": "ClusterSPIFFEIDList", "items": APIServer.spiffe_ids},
             "/apis/apps/v1/namespaces/chunkd/daemonsets/chunkd": APIServer.daemon_set,
@@ -92,11 +97,15 @@ def expect(condition: bool, message: str) -> None:
         sys.exit(f"check-chart: {message}")
 
 
-def template(server: str | None, chart: pathlib.Path, *options: str, version: str = "1.34.0") -> subprocess.CompletedProcess[str]:
-    """With a server, the chart sees it as during `helm upgrade`. Without, this is plain `helm template`."""
+def template(
+    server: str | None, chart: pathlib.Path, *options: str, version: str = "1.34.0", is_new: bool = False
+) -> subprocess.CompletedProcess[str]:
+    """With a server, the chart sees it as during `helm upgrade`. Only a new installation needs a mode."""
     command = ["helm", "template", "chunkd", str(chart), "--namespace", "chunkd", "--kube-version", version, *options]
+    if not is_new:
+        command.append("--is-upgrade")
     if server:
-        command += ["--is-upgrade", "--dry-run=server", "--kube-apiserver", server, "--disable-openapi-validation"]
+        command += ["--dry-run=server", "--kube-apiserver", server, "--disable-openapi-validation"]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 

@@ -64,13 +64,25 @@ def check_holder_role() -> None:
 
 
 def notes(*options: str) -> str:
-    command = ["helm", "install", "chunkd", str(CHART), "--dry-run=client", *options]
+    command = ["helm", "install", "chunkd", str(CHART), "--dry-run=client", "--set=containerd.defaultSnapshotter=true", *options]
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=True).stdout.partition("\nNOTES:\n")[2]
 
 
+def check_modes() -> None:
+    """A new installation must have a use. The mirror can be combined with volumes, with containerd on overlayfs."""
+    refusal = template(None, CHART, is_new=True).stderr
+    expect("containerd.defaultSnapshotter=true" in refusal and "mirrorOnly=true" in refusal, f"without a mode: {refusal}")
+    mirror = "chunkd.mirror.enabled=true,chunkd.mirror.registries=docker.io"
+    for values in "mirrorOnly=true", "mirror.nodes.label=os,mirror.nodes.values={a}", "csi.enabled=true", "hub.service=true", mirror:
+        expect(template(None, CHART, "--set", values, is_new=True).returncode == 0, f"{values} is refused")
+    for values, wanted in [("csi.enabled=true", ["true", "false", "true"]), ("containerd.defaultSnapshotter=true", ["false", "true", "false"])]:
+        item = render(None, CHART, f"--set={mirror},{values}")["DaemonSet", "chunkd"]
+        found = [variables(item, "gate")[name] for name in ("CONTAINERD_MIRROR", "CONTAINERD_DEFAULT", "CSI")]
+        expect(found == wanted and item["spec"]["template"]["spec"]["hostNetwork"], f"the mirror with {values} gives {found}")
+
+
 def check_notes() -> None:
-    expect(notes().startswith("New pods do not use chunkd"), "the notes of an installation without a mode do not begin with that")
-    text = notes("--set=containerd.defaultSnapshotter=true,retain.size=1Gi,retain.nodes.label=pool")
+    text = notes("--set=retain.size=1Gi,retain.nodes.label=pool")
     expect(text.startswith("chunkd ") and "not use chunkd" not in text, "the notes overlook the snapshotter")
     expect("retain.nodes.values is empty" in text, "the notes do not say that every node is a holder")
 
@@ -160,6 +172,7 @@ def check_helm_test() -> None:
 def main() -> None:
     check_helm_test()
     check_platform_directories()
+    check_modes()
     check_notes()
     check_both_pools()
     check_label_without_values()
@@ -185,7 +198,7 @@ def main() -> None:
     expect(lists == {"/run/labels/images"}, "the agent does not learn of the node's images")
     expect("chunkd-retain" in variables(objects["Job", "chunkd-pulled"], "hook")["AGENTS"], "former holders do not leave")
     expect(agents(render(None, CHART, "--set=retain.size=1GiB"), node({})) == ["1GiB"], "retain.size alone is ignored")
-    expect("store: cluster" in template(None, CHART, "--set=retain.size=1GiB").stdout, "holders get no indexes")
+    expect(("Deployment", "chunkd-indexer") in render(None, CHART, "--set=retain.size=1GiB"), "holders get no indexes")
     for wrong, message in {
         "mirrorOnly=true,containerd.defaultSnapshotter=true": "containerd.defaultSnapshotter",
         "mirrorOnly=true,retain.size=1GiB": "retain.size",

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from helm import CHART, HERE, NODES, APIServer, Objects, api_server, expect, hook_events, pods_on, render, template
+from helm import CHART, NODES, APIServer, Objects, api_server, expect, hook_events, pods_on, render, template
 
 EVENTS = {"pre-upgrade", "pre-rollback", "post-upgrade", "post-rollback", "pre-delete", "test"}
 ISSUER = ("Deployment", "chunkd-issuer")
@@ -48,7 +48,7 @@ def check_placement(server: str) -> None:
     names = ["a worker", "a tainted worker", "a schedulable control plane", "a tainted control plane"]
     terms = "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms"
     for values, wanted in {
-        "hostPID=false": [1, 1, 1, 0],
+        "hostNetwork=false": [1, 1, 1, 0],
         "tolerations=[]": [1, 0, 1, 0],
         'tolerations=[{"operator":"Exists"}]': [1, 1, 1, 1],
         'nodeSelector={"pool":"gpu"}': [0, 1, 0, 0],
@@ -65,8 +65,7 @@ def check_placement(server: str) -> None:
 
 def check_oldest_kubernetes() -> None:
     """The issuer refuses every token of Kubernetes 1.29."""
-    earlier = [("--values", str(path)) for path in sorted((HERE / "releases").glob("*.yaml"))]
-    for options in [(), ("--set", "containerd.defaultSnapshotter=true"), *earlier]:
+    for options in [(), ("--set", "containerd.defaultSnapshotter=true")]:
         objects = render(None, CHART, *options, version="1.29.5-eks-1")
         configuration = objects["ConfigMap", "chunkd"]["data"]["config.yaml"]
         expect(ISSUER not in objects and "issuer" not in configuration, f"{options}: an issuer on 1.29")

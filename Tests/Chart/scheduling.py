@@ -27,7 +27,7 @@ def running_on(objects: Objects, target: Any) -> set[str]:
 
 def check_startup_taints() -> None:
     own = ",".join(f"{section}.tolerations=[]" for section in ("controller", "indexer", "certificates.issuer"))
-    for values in ("hostPID=false", 'tolerations=[{"key":"other","operator":"Exists"}]', own):
+    for values in ("hostNetwork=false", 'tolerations=[{"key":"other","operator":"Exists"}]', own):
         objects = render(None, CHART, *EVERYTHING, "--set-json", values, "--set", "controller.startupTaints={example.com/wait}")
         expect(len(pods(objects)) == 9, f"unexpected pods: {list(pods(objects))}")
         for key in (TAINT, "example.com/wait"):
@@ -45,8 +45,7 @@ def check_startup_taints() -> None:
     objects = render(None, CHART, "--set", "controller.admissionPolicy=false")
     expect(not any(kind.startswith(policy[0]) for kind, _ in objects), "controller.admissionPolicy=false is ignored")
     role = "ClusterRole", "chunkd-controller-chunkd-events"
-    for options, is_on in (((), True), (("--is-upgrade",), False), (("--set", "controller.podEvents=false"), False),
-                           (("--is-upgrade", "--set", "controller.podEvents=true"), True)):  # fmt: skip
+    for options, is_on in ((("--set", "controller.podEvents=false"), False), ((), True)):
         objects = render(None, CHART, *options)
         has_variable = "POD_EVENTS" in str(objects["Deployment", "chunkd-controller"])
         expect((role in objects) == has_variable == is_on, f"with {options}, the Events of pods are not {'on' if is_on else 'off'}")

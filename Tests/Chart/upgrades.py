@@ -1,18 +1,25 @@
-"""Checks upgrades of the chart from each release in releases/. scripts/check-chart runs it with Helm on PATH."""
+"""Checks upgrades of the chart from earlier releases. scripts/check-chart runs it with Helm on PATH."""
 
+import json
 import pathlib
 import shutil
 import tempfile
 
-from helm import CHART, HERE, APIServer, api_server, expect, render
+import yaml
+from helm import CHART, APIServer, api_server, expect, render, template
 
 CA = {"ca.crt": "Y2VydGlmaWNhdGU=", "ca.key": "a2V5"}
-# What a user may add with --set. Together they use every value that an earlier release lacks.
-ADDITIONS = [
-    "hostNetwork=false",
-    "mirrorOnly=true",
-    "containerd.register=true,preheat.images[0].image=registry.example/a,preheat.images[0].nodeSelector.pool=gpu",
-    "containerd.defaultSnapshotter=true,indexer.enabled=true,certificates.mode=issuer",
+# The part of the values.yaml of 0.5.0 that differs from this chart's.
+COPIED = {
+    "containerd": {"register": False, "restart": False, "registryAccess": False, "runtimeClass": "chunkd", "mirror": False},
+    "gate": {"removeState": None},
+    "controller": {"podEvents": None},
+    "hostPID": False,
+    "podDisruptionBudget": {"enabled": False, "minAvailable": 1},
+}
+REMOVED = [
+    "containerd.register=true", "containerd.restart=true", "containerd.registryAccess=true", "containerd.runtimeClass=lazy",
+    "containerd.mirror=true", "gate.removeState=false", "hostPID=true", "podDisruptionBudget.enabled=true",
 ]
 
 
@@ -22,17 +29,40 @@ def set_secret(owner: str | None) -> None:
     APIServer.secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "chunkd-ca", "annotations": annotations}, "data": CA}
 
 
-def check_reused_values(server: str, defaults: pathlib.Path) -> None:
-    """--reuse-values replaces the chart's defaults with the earlier ones. Values that were added since must still apply."""
-    set_secret("chunkd")
-    with tempfile.TemporaryDirectory() as directory:
-        chart = pathlib.Path(shutil.copytree(CHART, f"{directory}/chunkd"))
-        shutil.copy(defaults, chart / "values.yaml")
-        for addition in ADDITIONS:
-            reused = render(server, chart, "--set", addition)
-            merged = render(server, CHART, "--values", str(defaults), "--set", addition)
-            different = [key for key in reused.keys() | merged.keys() if reused.get(key) != merged.get(key)]
-            expect(not different, f"--reuse-values from {defaults.stem} with {addition} lacks defaults in {different}")
+def check_removed_values(directory: str) -> None:
+    mode = "--set=containerd.defaultSnapshotter=true"
+    usual = render(None, CHART, mode)
+    copied = pathlib.Path(directory, "copied.yaml")
+    copied.write_text(json.dumps(COPIED))
+    expect(render(None, CHART, mode, f"--values={copied}") == usual, "a copy of the values.yaml of 0.5.0 changes the installation")
+    removed = "--set=" + ",".join(REMOVED)
+    cures = [value.split("=")[0] + "=null" for value in REMOVED]
+    refusal = template(None, CHART, removed, is_new=True).stderr
+    expect(all(f"--set {cure}" in refusal for cure in cures), f"not all removed values are explained: {refusal}")
+    expect(render(None, CHART, mode, removed, "--set=" + ",".join(cures)) == usual, "the advice for removed values does not help")
+
+
+def check_reuse_is_refused(directory: str) -> None:
+    """--reuse-values replaces the chart's values.yaml with that of the installed release."""
+    chart = pathlib.Path(shutil.copytree(CHART, f"{directory}/chunkd"))
+    values = yaml.safe_load((chart / "values.yaml").read_text())
+    del values["defaults"]
+    (chart / "values.yaml").write_text(json.dumps(values))
+    expect("use --reset-then-reuse-values" in template(None, chart).stderr, "--reuse-values is not refused")
+
+
+def check_runtime_class(server: str) -> None:
+    """The upgrade deletes the release's RuntimeClass, so it must wait until no pod needs that."""
+    pod = {"initContainers": [{"env": [{"name": "CONTAINERD_REGISTER", "value": "true"}]}]}
+    APIServer.daemon_set = {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "chunkd"}, "spec": {"template": {"spec": pod}}}
+    APIServer.runtime_classes = [
+        {"metadata": {"name": "lazy", "annotations": {"meta.helm.sh/release-name": "chunkd"}}}, {"metadata": {"name": "gpu"}}]
+    for name, phase, is_refused in [("lazy", "Running", True), ("lazy", "Succeeded", False), ("gpu", "Running", False)]:
+        APIServer.pods = [{"metadata": {"name": "app", "namespace": "team"}, "spec": spec, "status": {"phase": phase}}
+                          for spec in ({}, {"runtimeClassName": name})]
+        result = template(server, CHART)
+        expect(("team/app" in result.stderr) == (result.returncode != 0) == is_refused, f"a pod of {name} is {phase}: {result.stderr}")
+    APIServer.daemon_set = None
 
 
 def check_generated_ca(server: str) -> None:
@@ -50,11 +80,11 @@ def check_generated_ca(server: str) -> None:
 
 
 def main() -> None:
-    releases = sorted((HERE / "releases").glob("*.yaml"))
-    expect(len(releases) >= 2, "the values of the earlier releases are missing")
+    with tempfile.TemporaryDirectory() as directory:
+        check_removed_values(directory)
+        check_reuse_is_refused(directory)
     with api_server() as server:
-        for defaults in releases:
-            check_reused_values(server, defaults)
+        check_runtime_class(server)
         check_generated_ca(server)
 
 

@@ -89,11 +89,9 @@ retain:
 gate:
   # -- Directory on the node where chunkgate is installed. It must be writable and not mounted `noexec`.
   hostDir: /opt/chunkd
-  # -- chunkgate uninstalls itself from a node when no pod has renewed its lease for this many seconds and no image is
-  # in use. 0 disables this. The default of one day tolerates a pod that cannot start for several hours.
+  # -- chunkgate removes itself and its cache from a node when no pod has renewed its lease for this many seconds and no
+  # image is in use. 0 disables this. The default of one day tolerates a pod that cannot start for several hours.
   leaseSeconds: 86400
-  # -- Also delete the cached data when chunkgate uninstalls itself. If null, follows `containerd.defaultSnapshotter`.
-  removeState: null
   # -- Resource requests and limits of the containers that install and supervise chunkgate, relay the mirror's port
   # and read the node's labels.
   resources:
@@ -103,28 +101,12 @@ gate:
 containerd:
   # -- Make chunkd the snapshotter for all pods, so that unmodified pods start lazily and download from peers. This
   # allows the chart to reconfigure and restart containerd (1.7 or later); containers keep running. Implies
-  # `restart`, `registryAccess` and `indexer.enabled`. See docs/install/kubernetes.md.
+  # `hostNetwork` and `indexer.enabled`. See docs/install/kubernetes.md.
   defaultSnapshotter: false
-  # -- Add a runtime handler that uses chunkd to containerd (1.7 or later) on each node, and create a RuntimeClass for
-  # it. This has limitations that `defaultSnapshotter` does not: see docs/install/runtime-class.md.
-  register: false
-  # -- Restart containerd when `register` changes its configuration; running containers are not affected. If false, you
-  # must restart it yourself.
-  restart: false
-  # -- Give the agent the same registry access as containerd: the credentials of each pull, the kubelet's credential
-  # providers, and the node's network, resolver, proxy and `hosts.toml`. Requires `register` and `restart`; implies
-  # `hostNetwork`.
-  registryAccess: false
-  # -- Name of the RuntimeClass.
-  runtimeClass: chunkd
-  # -- Write `/etc/containerd/certs.d/HOST/hosts.toml` for each entry of `chunkd.mirror.registries`, so that containerd
-  # pulls OCI images through chunkd. Requires `hostNetwork` and `chunkd.mirror.enabled`. Files that chunkd did not write
-  # are left unchanged.
-  mirror: false
 
 csi:
   # -- Install the CSI driver `csi.chunkd.dev`, with which any pod can mount a model, an artifact or an image. It does
-  # not depend on the `containerd` values. See docs/use/volumes.md.
+  # not need `containerd.defaultSnapshotter`. See docs/use/volumes.md.
   enabled: false
   # -- Root directory of the kubelet. If empty, the `--root-dir` of kubelet.service, or else `/var/lib/kubelet`.
   kubeletDir: ""
@@ -155,11 +137,9 @@ s3:
 indexer:
   # -- Index the images that nodes pull, so that other nodes can start them without downloading their layers first. If
   # null, it is on with `containerd.defaultSnapshotter`, `csi.enabled` or `retain.size`. Requires `certificates.mode` `auto`, `issuer`,
-  # `certManager` or `generated`. With `containerd.registryAccess`, `csi.enabled` or `retain.size`, the indexer stores the indexes
-  # itself; otherwise it needs push credentials in `chunkd.registries`.
+  # `certManager` or `generated`.
   enabled: null
-  # -- Repository to push indexes to, as `HOST[:PORT]/NAME`. If empty, they are stored in the indexer's cache or next to
-  # their images.
+  # -- A further repository in which nodes look for indexes, as `HOST[:PORT]/NAME`. See docs/use/indexes.md.
   repository: ""
   # -- Leaked signing keys, as `sha256:HEX`, whose indexes nodes refuse. A change also gives the indexer a new key. See
   # docs/use/indexes.md.
@@ -199,8 +179,8 @@ controller:
   # only if you may not manage such policies.
   admissionPolicy: true
   # -- Add an Event to each pod that says how its image was pulled. The controller then reads the Events of all
-  # namespaces. If null, a new installation has it, and an upgrade leaves it as it was. See docs/operate/pod-events.md.
-  podEvents: null
+  # namespaces. See docs/operate/pod-events.md.
+  podEvents: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
   startupTaints: []
   # -- A node loses its startup taints this many seconds after it registered, even if chunkd is not ready there.
@@ -322,10 +302,8 @@ tolerations: null
 updateStrategy: {type: RollingUpdate, rollingUpdate: {maxUnavailable: 10%}}
 # -- Time that the agent has to hand its new images over to the holders, and to notify its peers.
 terminationGracePeriodSeconds: 30
-# -- Use the node's network and address instead of the pod's.
+# -- Use the node's network and address instead of the pod's. It is implied wherever the agent runs the mirror.
 hostNetwork: false
-# -- Share the node's PID namespace. The installer does not need it.
-hostPID: false
 # -- Annotations of the agents' pods.
 podAnnotations: {}
 # -- Labels of the agents' pods.
@@ -336,12 +314,6 @@ hooks:
   # only when Helm is connected to the cluster, so not by `helm template`. Set it to true for a tool that renders the
   # chart and runs its hooks, such as Argo CD.
   enabled: null
-
-podDisruptionBudget:
-  # -- Create a PodDisruptionBudget. A drain skips DaemonSet pods, but other evictions do not.
-  enabled: false
-  # -- Number of pods that must remain available. Percentages are not supported.
-  minAvailable: 1
 
 networkPolicy:
   # -- Restrict ingress to the peer port, for pods of this release, and the metrics port. Has no effect with
@@ -371,3 +343,6 @@ grafanaDashboard:
   enabled: false
   # -- Labels that the sidecar selects the ConfigMap by.
   labels: {grafana_dashboard: "1"}
+
+# Not an option. `helm upgrade --reuse-values` ignores this file, which the chart detects by the absence of this key.
+defaults: {"0.6": true}

@@ -1,4 +1,5 @@
 # No peers, a fixed zone, an own name.
+containerd: {defaultSnapshotter: true}
 fullnameOverride: images
 certificates: {mode: none}
 zone: {from: value, value: a}

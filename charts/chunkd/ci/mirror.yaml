@@ -1,5 +1,4 @@
-# OCI images through chunkd.
-hostNetwork: true
+# The mirror and volumes, with containerd on overlayfs.
 chunkd:
   mirror: {enabled: true, registries: "docker.io,registry.example:5000"}
   registries:
@@ -7,4 +6,4 @@ chunkd:
 agent:
   extraVolumes: [{name: registry, secret: {secretName: registry}}]
   extraVolumeMounts: [{name: registry, mountPath: /etc/registry, readOnly: true}]
-containerd: {mirror: true}
+csi: {enabled: true}

@@ -5,7 +5,7 @@ imagePullSecrets: [{name: pull}]
 chunkd:
   stateDir: /data/chunkd
   quota: {highWater: 50GiB}
-  gate: {shards: 8, deadline: 20s}
+  gate: {deadline: 20s}
   hydrate: {rate: 200MiB/s, enabled: false}
   cluster: {trustDomain: cluster.example, listen: "[::]:4720", uploadRate: 100MiB/s}
   metrics: {address: "[::]:4721"}
@@ -20,9 +20,9 @@ agent:
   extraEnv: [{name: HTTPS_PROXY, value: "http://proxy.example:3128"}]
   extraVolumes: [{name: registry, secret: {secretName: registry}}]
   extraVolumeMounts: [{name: registry, mountPath: /etc/registry, readOnly: true}]
-gate: {hostDir: /home/chunkd/bin, leaseSeconds: 0, removeState: false}
+gate: {hostDir: /home/chunkd/bin, leaseSeconds: 0}
 indexer: {enabled: true, repository: registry.example/chunkd/indexes}
-containerd: {register: true, restart: true, runtimeClass: lazy}
+containerd: {defaultSnapshotter: true}
 certificates:
   mode: certManager
   certManager: {issuer: {name: nodes, kind: ClusterIssuer}, trustBundle: {configMap: nodes-trust, key: bundle.pem}}
@@ -33,7 +33,6 @@ affinity:
   nodeAffinity:
     requiredDuringSchedulingIgnoredDuringExecution:
       nodeSelectorTerms: [{matchExpressions: [{key: pool, operator: In, values: [images]}]}]
-podDisruptionBudget: {enabled: true, minAvailable: 3}
 networkPolicy:
   metricsFrom: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   restrictEgress: true

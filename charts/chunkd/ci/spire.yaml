@@ -1,6 +1,7 @@
 # SPIRE, the nodes' network, the zone from the pod's label.
 nameOverride: cache
 hostNetwork: true
+csi: {enabled: true}
 zone: {from: podLabel}
 certificates:
   mode: spire

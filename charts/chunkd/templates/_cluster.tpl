@@ -56,24 +56,6 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- if and (include "chunkd.startupTaints" .) .Values.controller.admissionPolicy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) -}}true{{- end -}}
 {{- end -}}
 
-{{/*
-Not empty if the controller adds Events to pods. By default an upgrade leaves that as it was, since its user may not be
-allowed to grant the controller a further right.
-*/}}
-{{- define "chunkd.hasPodEvents" -}}
-{{- if include "chunkd.startupTaints" . -}}
-{{- $enabled := get .Values.controller "podEvents" -}}
-{{- if not (kindIs "bool" $enabled) -}}
-{{- $enabled = not .Release.IsUpgrade -}}
-{{- if .Release.IsUpgrade -}}
-{{- $controller := lookup "apps/v1" "Deployment" .Release.Namespace (printf "%s-controller" (include "chunkd.fullname" .)) | default dict -}}
-{{- $enabled = eq (dig "metadata" "annotations" "chunkd.dev/pod-events" "" $controller) "true" -}}
-{{- end -}}
-{{- end -}}
-{{- if $enabled -}}true{{- end -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Not empty if the hooks are rendered. kubectl would take them for ordinary objects, and run the uninstaller. */}}
 {{- define "chunkd.hasHooks" -}}
 {{- $enabled := get (.Values.hooks | default dict) "enabled" -}}

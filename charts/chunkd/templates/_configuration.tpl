@@ -1,11 +1,10 @@
 {{/* What the values imply, as YAML. Combinations that cannot work fail here. */}}
 {{- define "chunkd.mode" -}}
 {{- include "chunkd.completeValues" . -}}
-{{- $containerd := .Values.containerd -}}
-{{- $isDefault := eq true ($containerd.defaultSnapshotter | default false) -}}
-{{- $access := or $isDefault ($containerd.registryAccess | default false) -}}
-{{- $snapshots := or $isDefault $containerd.register -}}
-{{- $hostNetwork := or $access .Values.mirrorOnly .Values.hostNetwork -}}
+{{- $isDefault := eq true (.Values.containerd.defaultSnapshotter | default false) -}}
+{{- /* The installer then names the mirror in the node's hosts.toml files, and containerd stays on overlayfs. */ -}}
+{{- $installsMirror := and (not (or $isDefault .Values.mirrorOnly)) (dig "mirror" "enabled" false .Values.chunkd) -}}
+{{- $hostNetwork := or $isDefault $installsMirror .Values.mirrorOnly .Values.hostNetwork -}}
 {{- $ownFiles := ne "" (dig "cluster" "certFile" "" .Values.chunkd) -}}
 {{- $certificates := ternary "none" .Values.certificates.mode (and $ownFiles (eq .Values.certificates.mode "issuer")) -}}
 {{- $peers := or $ownFiles (ne $certificates "none") -}}
@@ -33,31 +32,18 @@
 {{- fail (printf "certificates.certManager.issuer.kind is %s, but must be Issuer or ClusterIssuer, unless the issuer has another group" $manager.issuer.kind) -}}
 {{- end -}}
 {{- end -}}
-{{- if and $containerd.restart (not $snapshots) -}}
-{{- fail "containerd.restart needs containerd.register: nothing else takes a restart" -}}
+{{- if and $isDefault (not (dig "snapshotter" "enabled" true .Values.chunkd)) -}}
+{{- fail "containerd.defaultSnapshotter needs chunkd.snapshotter.enabled: containerd would wait for a socket that nothing serves" -}}
 {{- end -}}
-{{- if and $access (not $isDefault) (not (and $containerd.register $containerd.restart)) -}}
-{{- fail "containerd.registryAccess needs containerd.register and containerd.restart" -}}
-{{- end -}}
-{{- if and $snapshots (not (dig "snapshotter" "enabled" true .Values.chunkd)) -}}
-{{- fail "containerd.register and defaultSnapshotter need chunkd.snapshotter.enabled: containerd would wait for a socket that nothing serves" -}}
-{{- end -}}
-{{- if and $access (not (dig "mirror" "enabled" true .Values.chunkd)) -}}
-{{- fail "containerd.defaultSnapshotter and registryAccess need chunkd.mirror.enabled: the credentials of a pull arrive through the mirror" -}}
-{{- end -}}
-{{- if and $containerd.mirror (not $hostNetwork) -}}
-{{- fail "containerd.mirror needs hostNetwork: a pod has a loopback address of its own, which containerd does not reach" -}}
-{{- end -}}
-{{- if and $containerd.mirror (not (dig "mirror" "enabled" false .Values.chunkd)) -}}
-{{- fail "containerd.mirror needs chunkd.mirror.enabled and chunkd.mirror.registries" -}}
+{{- if and $isDefault (not (dig "mirror" "enabled" true .Values.chunkd)) -}}
+{{- fail "containerd.defaultSnapshotter needs chunkd.mirror.enabled: the credentials of a pull arrive through the mirror" -}}
 {{- end -}}
 {{- if and $indexer (not $canSign) -}}
 {{- fail "indexer.enabled needs certificates.mode issuer (Kubernetes 1.30 or later), certManager or generated; otherwise run `chunkd --role indexer` yourself: docs/use/indexes.md" -}}
 {{- end -}}
 {{- $preheat := include "chunkd.preheatImages" . -}}
 {{- if .Values.mirrorOnly -}}
-{{- range $name, $isSet := dict "containerd.defaultSnapshotter" $isDefault "containerd.register" $containerd.register
-    "containerd.mirror" $containerd.mirror "csi.enabled" .Values.csi.enabled "hub.service" .Values.hub.service
+{{- range $name, $isSet := dict "containerd.defaultSnapshotter" $isDefault "csi.enabled" .Values.csi.enabled "hub.service" .Values.hub.service
     "indexer.enabled" $indexer "preheat.images" (fromYamlArray $preheat) "retain.size" .Values.retain.size
     "chunkd.snapshotter.enabled" (dig "snapshotter" "enabled" false .Values.chunkd) -}}
 {{- if $isSet -}}
@@ -68,9 +54,16 @@
 {{- if and .Values.retain.size (not $peers) -}}
 {{- fail "retain.size needs peers: see certificates.mode" -}}
 {{- end -}}
+{{- $hasUse := or $isDefault $installsMirror .Values.csi.enabled .Values.hub.service (dig "snapshotter" "enabled" false .Values.chunkd) -}}
+{{- $isIdle := not (or $hasUse (include "chunkd.mirrorNodes" .)) -}}
+{{- /* An upgrade may turn everything off, to back out: docs/operate/production.md. */ -}}
+{{- if and $isIdle (not .Release.IsUpgrade) -}}
+{{- fail "no pod would use chunkd. Choose a mode:\n  --set containerd.defaultSnapshotter=true   Pods start lazily and download from peers. containerd restarts once.\n  --set mirrorOnly=true                      Nodes share layers, without a privileged container or a restart." -}}
+{{- end -}}
 isDefault: {{ $isDefault }}
-registryAccess: {{ $access }}
-snapshots: {{ $snapshots }}
+installsMirror: {{ $installsMirror }}
+hasUse: {{ $hasUse }}
+isIdle: {{ $isIdle }}
 hostNetwork: {{ $hostNetwork }}
 certificates: {{ $certificates }}
 trustBundle: {{ and (eq $certificates "certManager") (ne "" (dig "trustBundle" "configMap" "" .Values.certificates.certManager)) }}
@@ -78,7 +71,6 @@ peers: {{ $peers }}
 indexer: {{ $indexer }}
 zoneFromNode: {{ and $peers (eq .Values.zone.from "nodeLabel") }}
 labelsFromNode: {{ or (contains "nodeSelector:" $preheat) (and (eq .Values.zone.from "nodeLabel") (or $peers (contains "zones:" $preheat))) }}
-removeState: {{ ternary $isDefault .Values.gate.removeState (kindIs "invalid" .Values.gate.removeState) }}
 {{- end -}}
 
 {{/* The certificate files of a mode. Their names depend on the program that writes them. */}}
@@ -116,7 +108,7 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
     "nodeAccount" (printf "%s/%s" .Release.Namespace (include "chunkd.serviceAccountName" .))
     "indexerAccount" (ternary (printf "%s-indexer" $prefix) "" $mode.indexer)) -}}
 {{- end -}}
-{{- if $mode.snapshots -}}
+{{- if $mode.isDefault -}}
 {{- $_ := set $needed "snapshotter" (dict "enabled" true) -}}
 {{- end -}}
 {{- with .Values.hub.endpoint -}}
@@ -126,7 +118,7 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- /* A failed read kills a program, so readers outwait a slow restart of the agent's pod. */ -}}
 {{- $_ := set $needed "gate" (dict "agentAwayDeadline" "10m") -}}
 {{- end -}}
-{{- if $mode.registryAccess -}}
+{{- if $mode.isDefault -}}
 {{- $_ := set $needed "mirror" (dict "enabled" true "registries" "*" "quota" "2GiB") -}}
 {{- $_ := set $needed "hostsDir" "/etc/chunkd/node/certs.d" -}}
 {{- $_ := set $needed "credentials" (dict "fromPulls" "disk"
@@ -141,8 +133,7 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- end -}}
 {{- if $mode.indexer -}}
-{{- $store := ternary "cluster" "registry" (and (or $mode.registryAccess (not (empty (or .Values.csi.enabled .Values.retain.size)))) (not .Values.indexer.repository)) -}}
-{{- $_ := set $needed "indexer" (dict "store" $store "repository" .Values.indexer.repository) -}}
+{{- $_ := set $needed "indexer" (dict "repository" .Values.indexer.repository) -}}
 {{- end -}}
 {{- $_ := set $needed "preheat" (dict "file" "/etc/chunkd/preheat/images.yaml") -}}
 {{- /* Set even without the container `labels`, so that an old pod waits if a selector arrives before its successor. */ -}}

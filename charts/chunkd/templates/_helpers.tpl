@@ -162,12 +162,10 @@ env:
   {{- end }}
   - {name: AGENT_USER, value: "{{ .Values.agent.uid | int64 }}:{{ .Values.agent.gid | int64 }}"}
   - {name: LEASE_SECONDS, value: {{ .Values.gate.leaseSeconds | int64 | quote }}}
-  - {name: REMOVE_STATE, value: {{ $mode.removeState | quote }}}
   - {name: CONTAINERD_DEFAULT, value: {{ $mode.isDefault | quote }}}
-  - {name: CONTAINERD_REGISTER, value: {{ .Values.containerd.register | quote }}}
-  - {name: CONTAINERD_RESTART, value: {{ or $mode.isDefault .Values.containerd.restart | quote }}}
-  - {name: CONTAINERD_REGISTRY_ACCESS, value: {{ $mode.registryAccess | quote }}}
-  - {name: CONTAINERD_MIRROR, value: {{ .Values.containerd.mirror | quote }}}
+  {{- /* For the hook of the next upgrade or rollback. */}}
+  - {name: CONTAINERD_REGISTRY_ACCESS, value: {{ $mode.isDefault | quote }}}
+  - {name: CONTAINERD_MIRROR, value: {{ $mode.installsMirror | quote }}}
   - {name: CSI, value: {{ .Values.csi.enabled | default false | quote }}}
   - {name: CSI_PROGRESS_SECONDS, value: {{ .Values.csi.progressSeconds | int64 | quote }}}
   {{- with .Values.csi.kubeletDir }}
@@ -199,7 +197,7 @@ volumeMounts:
   # The CA whose indexers the gate trusts.
   - {name: {{ ternary "tls" "trust" (and (eq $mode.certificates "certManager") (not $mode.trustBundle)) }}, mountPath: /run/indexers, readOnly: true}
   {{- end }}
-  {{- if .Values.containerd.mirror }}
+  {{- if $mode.installsMirror }}
   # containerd gets copies of the authorities that registries.HOST.caFile names.
   {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 2 }}{{ end }}
   {{- end }}

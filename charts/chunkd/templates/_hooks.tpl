@@ -156,7 +156,7 @@ spec:
             {{- with $mirrorNodes }}
             - {name: MIRROR_NODES, value: {{ quote . }}}
             {{- end }}
-            - {name: REGISTRY_ACCESS, value: {{ (fromYaml (include "chunkd.mode" $root)).registryAccess | quote }}}
+            - {name: REGISTRY_ACCESS, value: {{ (fromYaml (include "chunkd.mode" $root)).isDefault | quote }}}
             - {name: CONFIGURATION, value: {{ include "chunkd.checkedConfiguration" $root | quote }}}
             {{- else if eq $action "leave" }}
             # Hooks that nobody asked for may have reached kubectl, as from `helm template --dry-run=server`.

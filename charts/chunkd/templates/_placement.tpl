@@ -116,7 +116,7 @@ topologySpreadConstraints:
 
 {{/* A Deployment's disruption budget. Argument: root, role, and own (its section of the values). */}}
 {{- define "chunkd.disruptionBudget" -}}
-{{- $budget := mergeOverwrite (dict "enabled" true "maxUnavailable" 1) (.own.podDisruptionBudget | default dict) -}}
+{{- $budget := .own.podDisruptionBudget -}}
 {{- if $budget.enabled }}
 ---
 apiVersion: policy/v1

@@ -53,8 +53,8 @@ the last value, which returns that pool to the snapshotter.
 {{/* Sets `root` in its argument to one whose values describe the pool of mirror.nodes. */}}
 {{- define "chunkd.enterMirrorPool" -}}
 {{- $_ := include "chunkd.cluster" .root -}}
-{{- $values := deepCopy (omit .root.Values "containerd" "csi" "hub" "s3" "indexer" "preheat" "retain") -}}
-{{- $_ = set $values "containerd" (dict "register" false) -}}
+{{- $values := deepCopy (omit .root.Values) -}}
+{{- range list "containerd" "csi" "hub" "s3" "indexer" "preheat" "retain" }}{{ $_ = set $values . dict }}{{ end -}}
 {{- $_ = set $values "mirrorOnly" true -}}
 {{- $_ = set $values "chunkd" (omit $values.chunkd "snapshotter" "preheat" "hub" "indexer") -}}
 {{- $_ = set . "root" (set (pick .root "Release" "Chart" "Capabilities" "Files") "Values" $values) -}}

@@ -1,45 +1,59 @@
 {{/*
-Completes .Values in place for an upgrade from an earlier release. It renders nothing, and may be called repeatedly.
-chunkd.mode calls it; a template that reads these values without chunkd.mode must call it first.
+Fails for values of an earlier chart that this one does not have. Files copied from that chart's values.yaml name them
+all, so a value is accepted where it asks for what this chart does anyway.
+*/}}
+{{- define "chunkd.checkRemovedValues" -}}
+{{- $toDefault := "Set containerd.defaultSnapshotter=true, with a nodeSelector if only some nodes should have it" -}}
+{{- $removed := dict
+    "containerd.register" (list false (print "There is no RuntimeClass. " $toDefault))
+    "containerd.runtimeClass" (list "chunkd" (print "There is no RuntimeClass. " $toDefault))
+    "containerd.restart" (list false "containerd.defaultSnapshotter=true implies it")
+    "containerd.registryAccess" (list false "containerd.defaultSnapshotter=true implies it")
+    "containerd.mirror" (list false "chunkd.mirror.enabled=true implies it")
+    "gate.removeState" (list true "A node deletes its cache when it removes chunkd")
+    "hostPID" (list false "chunkd does not need the node's PID namespace")
+    "podDisruptionBudget.enabled" (list false "A drain does not evict the agents") -}}
+{{- $problems := list -}}
+{{- range $name, $entry := $removed -}}
+{{- $value := $.Values -}}
+{{- range splitList "." $name }}{{ $value = index ($value | default dict) . }}{{ end -}}
+{{- if not (or (kindIs "invalid" $value) (deepEqual $value (first $entry))) -}}
+{{- $problems = append $problems (printf "%s is not a value of this chart. %s. Delete it from your values, or add --set %s=null" $name (last $entry) $name) -}}
+{{- end -}}
+{{- end -}}
+{{- with $problems }}{{ fail (join "\n" .) }}{{ end -}}
+{{- end -}}
 
-`helm upgrade --reuse-values` ignores this chart's values.yaml, so the defaults of values that were added since the first
-release are repeated here. scripts/check-chart fails if one that affects the output is missing or differs.
+{{/* Fails if the upgrade would delete a RuntimeClass that pods name. Nothing could replace those pods. */}}
+{{- define "chunkd.checkRuntimeClass" -}}
+{{- $name := include "chunkd.fullname" . -}}
+{{- $agents := lookup "apps/v1" "DaemonSet" .Release.Namespace $name -}}
+{{- if contains (toJson (dict "name" "CONTAINERD_REGISTER" "value" "true")) (toJson $agents) -}}
+{{- $classes := list -}}
+{{- range (lookup "node.k8s.io/v1" "RuntimeClass" "" "").items -}}
+{{- if eq (dig "annotations" "meta.helm.sh/release-name" "" .metadata) $.Release.Name -}}
+{{- $classes = append $classes .metadata.name -}}
+{{- end -}}
+{{- end -}}
+{{- range (lookup "v1" "Pod" "" "").items -}}
+{{- if and (has .spec.runtimeClassName $classes) (not (has (dig "status" "phase" "" .) (list "Succeeded" "Failed"))) -}}
+{{- fail (printf "this upgrade deletes the RuntimeClass %s, which the pod %s/%s names. First set containerd.defaultSnapshotter=true with the installed chart, and remove runtimeClassName from all such workloads" .spec.runtimeClassName .metadata.namespace .metadata.name) -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{/*
+Checks and completes .Values in place. It renders nothing, and may be called repeatedly.
+chunkd.mode calls it; a template that reads these values without chunkd.mode must call it first.
 */}}
 {{- define "chunkd.completeValues" -}}
-{{- if not (hasKey .Values.containerd "runtimeClass") -}}
-{{- $_ := set .Values.containerd "runtimeClass" "chunkd" -}}
+{{- if not (hasKey (.Values.defaults | default dict) "0.6") -}}
+{{- fail "--reuse-values replaces this chart's defaults with those of the installed one: use --reset-then-reuse-values" -}}
 {{- end -}}
-{{- $_ := set .Values "preheat" (.Values.preheat | default dict) -}}
-{{- $_ := set .Values "hub" (.Values.hub | default dict) -}}
-{{- $_ := set .Values "s3" (.Values.s3 | default dict) -}}
-{{- $_ := set .Values "csi" (mergeOverwrite (dict "progressSeconds" 60) (.Values.csi | default dict)) -}}
-{{- $mirror := dict "hostsDir" "/etc/containerd/certs.d" "containerdRoot" "/var/lib/containerd" "port" 471
-    "laterHostsDirs" (list "/etc/docker/certs.d") -}}
-{{- $_ := set .Values "mirror" (mergeOverwrite $mirror (.Values.mirror | default dict)) -}}
+{{- include "chunkd.checkRemovedValues" . -}}
 {{- include "chunkd.findMirrorDirectories" . -}}
-{{- $_ := set .Values "retain" (.Values.retain | default dict) -}}
 {{- if eq (toString .Values.retain.size) "0" }}{{ $_ := set .Values.retain "size" "" }}{{ end -}}
-{{- /* A section without `repository` did not come from any values.yaml. It is absent, or holds only what --set added. */ -}}
-{{- $indexer := .Values.indexer | default dict -}}
-{{- if not (hasKey $indexer "repository") -}}
-{{- $resources := dict "requests" (dict "cpu" "100m" "memory" "256Mi") "limits" (dict "memory" "1Gi") -}}
-{{- $_ := set .Values "indexer" (mergeOverwrite (dict "repository" "" "resources" $resources) $indexer) -}}
-{{- end -}}
-{{- $issuer := .Values.certificates.issuer | default dict -}}
-{{- if not (hasKey $issuer "replicas") -}}
-{{- $resources := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "512Mi") -}}
-{{- $_ := set .Values.certificates "issuer" (mergeOverwrite (dict "replicas" 1 "resources" $resources) $issuer) -}}
-{{- end -}}
-{{- $controller := .Values.controller | default dict -}}
-{{- if not (and (hasKey $controller "enabled") (hasKey $controller "replicas") (hasKey $controller "timeoutSeconds")) -}}
-{{- $resources := dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "256Mi") -}}
-{{- $defaults := dict "enabled" true "replicas" 2 "timeoutSeconds" 180 "resources" $resources -}}
-{{- $_ := set .Values "controller" (mergeOverwrite $defaults $controller) -}}
-{{- end -}}
-{{- if not (hasKey .Values.controller "admissionPolicy") -}}
-{{- $_ := set .Values.controller "admissionPolicy" true -}}
-{{- end -}}
-{{- $_ := set .Values "resourceQuota" (mergeOverwrite (dict "enabled" true) (.Values.resourceQuota | default dict)) -}}
 
 {{- /* A release that has a generated CA keeps it. Otherwise Helm would delete the CA that its nodes trust. */ -}}
 {{- if eq .Values.certificates.mode "auto" -}}

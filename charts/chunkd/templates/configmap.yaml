@@ -1,5 +1,6 @@
 {{- include "chunkd.checkSettings" . -}}
 {{- include "chunkd.checkMirrorNodes" . -}}
+{{- include "chunkd.checkRuntimeClass" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:

@@ -3,7 +3,8 @@
 {{- $global := printf "%s-%s" $name .Release.Namespace }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" . "role" "controller") }}
 {{- $subjects := toYaml (list (dict "kind" "ServiceAccount" "name" $name "namespace" .Release.Namespace)) }}
-{{- $hasPodEvents := include "chunkd.hasPodEvents" . }}
+{{- /* Helm drops a value that a values file sets to null. */}}
+{{- $hasPodEvents := dig "podEvents" true .Values.controller }}
 {{ include "chunkd.serviceAccount" (dict "root" . "role" "controller") }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -81,9 +82,6 @@ metadata:
   name: {{ $name }}
   namespace: {{ .Release.Namespace }}
   labels: {{- include "chunkd.labels" . | nindent 4 }}
-  {{- if $hasPodEvents }}
-  annotations: {chunkd.dev/pod-events: "true"}
-  {{- end }}
 spec:
   replicas: {{ .Values.controller.replicas | int }}
   # A broken upgrade leaves the old replicas running.

@@ -12,7 +12,7 @@
 {{- $is := fromYaml (include "chunkd.mode" .) }}
 {{- $mode := $is.certificates }}
 {{- $isMirror := not (empty .Values.mirrorOnly) }}
-{{- $hasBlobs := ternary .Values.mirror.containerdRoot (and $is.snapshots $is.peers) $isMirror }}
+{{- $hasBlobs := ternary .Values.mirror.containerdRoot (and $is.isDefault $is.peers) $isMirror }}
 {{- $fromNode := $is.zoneFromNode }}
 {{- $name := include "chunkd.fullname" . }}
 {{- $holderSecrets := ternary (.Values.retain | default dict) dict (and (not $isMirror) (not (empty $isHolder))) }}
@@ -62,10 +62,7 @@ spec:
       {{- if $is.hostNetwork }}
       hostNetwork: true
       # The agent may have to serve the images of the cluster's DNS, so it uses the node's resolver as containerd does.
-      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" (or $isMirror $is.registryAccess) }}
-      {{- end }}
-      {{- if .Values.hostPID }}
-      hostPID: true
+      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" (or $isMirror $is.isDefault) }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -139,10 +136,10 @@ spec:
             {{- if include "chunkd.startupTaints" . }}
             - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}
             {{- end }}
-            {{- if $is.snapshots }}
+            {{- if $is.isDefault }}
             - {name: UNPACKED, value: {{ join "," $configuration.snapshotter.unpacked | quote }}}
             {{- end }}
-            {{- if and $is.snapshots $is.peers }}
+            {{- if and $is.isDefault $is.peers }}
             - {name: CONTAINERD_IMAGES, value: /etc/chunkd/node/images}
             {{- end }}
             {{- if and $isMirror $hasBlobs }}
@@ -288,7 +285,7 @@ spec:
         - {name: state, hostPath: {path: {{ printf "%s/agent" (include "chunkd.stateDir" .) | quote }}, type: ""}}
         # The container `install` creates it, unless the node is not supported.
         - {name: node, hostPath: {path: {{ printf "%s/node" .Values.gate.hostDir | quote }}}}
-        {{- if and $is.snapshots $is.peers }}
+        {{- if and $is.isDefault $is.peers }}
         # Links to containerd's blobs and unfinished downloads, wherever the platform keeps them.
         - {name: blobs, hostPath: {path: {{ printf "%s/node/blobs" .Values.gate.hostDir | quote }}}}
         - {name: ingest, hostPath: {path: {{ printf "%s/node/ingest" .Values.gate.hostDir | quote }}}}

@@ -53,7 +53,6 @@ spec:
 {{- $is := fromYaml (include "chunkd.mode" .) }}
 {{- $name := printf "%s-test" (include "chunkd.fullname" .) }}
 {{- $pulls := or $is.isDefault (include "chunkd.mirrorNodes" .) }}
-{{- $hasUse := or $is.snapshots .Values.containerd.mirror .Values.csi.enabled .Values.hub.service (dig "snapshotter" "enabled" false .Values.chunkd) (dig "mirror" "enabled" false .Values.chunkd) }}
 {{- $registries := dig "mirror" "registries" "*" .Values.chunkd }}
 {{- /* These three are no hooks, because `helm test --logs` takes every test hook for a pod. */}}
 {{ include "chunkd.serviceAccount" (dict "root" . "role" "test") }}
@@ -90,17 +89,11 @@ metadata:
     {{- with .Values.commonLabels }}{{ toYaml . | nindent 4 }}{{ end }}
   annotations:
     helm.sh/hook: test
-    {{- if .Values.containerd.register }}
-    io.containerd.cri.runtime-handler: chunkd
-    {{- end }}
 spec:
   restartPolicy: Never
   serviceAccountName: {{ $name }}
   automountServiceAccountToken: true
   enableServiceLinks: false
-  {{- if .Values.containerd.register }}
-  runtimeClassName: {{ .Values.containerd.runtimeClass | quote }}
-  {{- end }}
   {{- with .Values.imagePullSecrets }}
   imagePullSecrets: {{- toYaml . | nindent 4 }}
   {{- end }}
@@ -124,8 +117,8 @@ spec:
         - {name: AGENTS, value: {{ include "chunkd.selectorLabels" . | replace ": " "=" | replace "\n" "," | quote }}}
         - {name: METRICS_PORT, value: {{ include "chunkd.metricsPort" . | quote }}}
         - {name: PEERS, value: {{ $is.peers | quote }}}
-        - {name: SNAPSHOTS, value: {{ $is.snapshots | quote }}}
-        - {name: USE, value: {{ if $is.isDefault }}all{{ else if $hasUse }}some{{ else }}nothing{{ end }}}
+        - {name: SNAPSHOTS, value: {{ $is.isDefault | quote }}}
+        - {name: USE, value: {{ if $is.isDefault }}all{{ else if $is.hasUse }}some{{ else }}nothing{{ end }}}
         {{- if $pulls }}
         - {name: EVERY_REGISTRY, value: {{ contains "*" (toString $registries) | quote }}}
         {{- with .Values.mirror.hostsDir }}
