@@ -188,9 +188,9 @@ let package = Package(
                 "RegistryClient", logging,
             ]),
         ours("Settings", ["ChunkCore", "HTTPTransfer", "LinuxSystem", "OCISpec", "RegistryClient", yams]),
-        ours("Telemetry", ["ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", http1, logging, nioCore]),
+        ours("Telemetry", ["ChunkCore", "Concurrency", "HTTPServing", "LinuxSystem", logging, nioCore]),
         ours(
-            "ControlAPI", ["CCommit", "ChunkCore", "HTTPServing", "HTTPTransfer", http1, logging, nioCore, nioPosix]),
+            "ControlAPI", ["CCommit", "ChunkCore", "HTTPServing", "HTTPTransfer", logging, nioCore, nioPosix]),
         ours(
             "AgentTelemetry",
             [

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ControlAPI
 import LinuxSystem
 import Telemetry
@@ -21,9 +22,12 @@ import Testing
     @Test func theMetricFollowsTheInstallerAndLeavesOutItsDetails() throws {
         let root = try TemporaryDirectory()
         defer { withExtendedLifetime(root) {} }
-        let (pod, registry) = (PodEnvironment(variables: [:], root: root.path), MetricsRegistry())
-        InstallerMetric.declare(in: registry, pod: pod)
-        func current() -> [Substring] { registry.exposition().split(separator: "\n").filter { $0.hasSuffix("} 1") } }
+        let (pod, metrics) = (PodEnvironment(variables: [:], root: root.path), AgentMetrics())
+        InstallerMetric.declare(in: metrics, pod: pod)
+        func lines() -> [Substring] { metrics.registry.exposition().split(separator: "\n") }
+        func current() -> [Substring] {
+            lines().filter { $0.hasPrefix("chunkd_installer_info") && $0.hasSuffix("} 1") }
+        }
         #expect(current().isEmpty)
         for path in ["/run", "/run/chunkd-doctor"] { try Directory.create(root.path + path, mode: 0o700) }
         try pod.write("waiting\nbusy\nprivate/app\n", to: "/run/chunkd-doctor/outcome")
@@ -33,7 +37,7 @@ import Testing
         #expect(current() == [#"chunkd_installer_info{state="done",reason=""} 1"#])
         #expect(pod.installation?.toleratedErrors == 0)
         try pod.write("done\n\n\n7\nlater field\n", to: "/run/chunkd-doctor/outcome")
-        #expect(registry.exposition().split(separator: "\n").contains("chunkd_installer_tolerated_errors_total 7"))
+        #expect(lines().contains(#"chunkd_tolerated_errors_total{program="installer"} 7"#))
     }
 
     @Test func aNodeWithoutAnAgentIsListedOnce() {

@@ -21,7 +21,7 @@ import Testing
         let pod = try TemporaryDirectory()
         defer { withExtendedLifetime(pod) {} }
         for path in ["/run", "/run/chunkd-doctor"] { try Directory.create(pod.path + path, mode: 0o700) }
-        InstallerMetric.declare(in: metrics.registry, pod: PodEnvironment(variables: [:], root: pod.path))
+        InstallerMetric.declare(in: metrics, pod: PodEnvironment(variables: [:], root: pod.path))
         IndexerMetrics(metrics.registry).ready.set(1)
         metrics.fetchedBytes["registry/a:5000"].increment(by: 1 << 40)
         metrics.fetchedChunks["local"].increment()
@@ -30,16 +30,12 @@ import Testing
         metrics.registryRequests["a:5000", "range", "ok"].increment()
         metrics.registryRetries["a:5000", "tls"].increment()
         metrics.mountErrors["image"].increment()
-        metrics.umountErrors["conflict"].increment()
         metrics.catalogueErrors["busy"].increment()
         cluster.members["alive"].set(3)
         cluster.zone["a"].set(1)
-        cluster.changes["dead"].increment()
         cluster.refusals["expired"].increment()
-        cluster.gossipBytes["in"].increment(by: 1)
         cluster.gossipErrors["timeout"].increment()
         cluster.served["chunks", "sent"].increment()
-        cluster.ignoredTraces.increment()
         cluster.quarantined["wrong_bytes"].increment()
         metrics.traces.errors["deadline"].increment()
         metrics.missSeconds.observe(.seconds(100))
@@ -55,6 +51,13 @@ import Testing
         #expect(page.lint == [])
         let oldest = page.families.first { $0.name == "chunkd_gate_oldest_blocked_seconds" }
         #expect(oldest?.samples.map(\.value) == [1.5])
+    }
+
+    @Test func oneMetricCountsTheToleratedErrorsOfEveryProgram() {
+        let metrics = AgentMetrics()
+        metrics.mirror([.toleratedErrors: 4])
+        #expect(metrics.registry.exposition().contains(#"chunkd_tolerated_errors_total{program="chunkgate"} 4"#))
+        #expect(metrics.registry.declarations.count { $0.name.contains("tolerated") } == 1)
     }
 
     @Test func theProgramDescribesEveryMetricWithItsTypeAndLabelsAndNoOther() throws {

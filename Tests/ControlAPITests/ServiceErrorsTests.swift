@@ -11,8 +11,8 @@ import Testing
             metrics.snapshots.mirror(ToleratedErrorsRequest(service: service, total: UInt64(service.count)))
         }
         let text: String = metrics.registry.exposition()
-        #expect(text.contains(#"chunkd_service_tolerated_errors_total{service="csi"} 3"#))
-        #expect(text.contains(#"chunkd_service_tolerated_errors_total{service="watchdog"} 8"#))
+        #expect(text.contains(#"chunkd_tolerated_errors_total{program="csi"} 3"#))
+        #expect(text.contains(#"chunkd_tolerated_errors_total{program="watchdog"} 8"#))
         #expect(!text.contains("stranger"))
     }
 }

@@ -118,7 +118,6 @@ extension EndToEnd {
             }
             #expect(served > 0, "no request of node 2 is seen by node 1")
             #expect(relayed > 0, "node 1 fetched nothing for node 2 within its traces")
-            for node in [1, 2] { #expect(try cluster.metric(node, "chunkd_trace_contexts_ignored_total") == 0) }
 
             // As the manual says that the documents of several nodes are merged.
             let id = try #require(above.traces.last { asked[$0.traceId] != nil }).traceId

@@ -65,7 +65,7 @@ import Testing
         ring.add((0..<10).map { _ in span(1, isHead: false) } + [head], of: id)
         #expect(ring[id]?.spans.count == 4 && ring[id]?.spans.last == head && ring[id]?.dropped == 7)
         ring.add([span(1)], of: id)
-        #expect(ring[id]?.spans.count == 4 && ring.dropped == 8)
+        #expect(ring[id]?.spans.count == 4 && ring[id]?.dropped == 8)
     }
 
     @Test mutating func theSlowestAreTheLongestFirst() {

@@ -181,6 +181,22 @@ private final class EndlessBody: StreamedBody {
         #expect(try await exchange(Self.get, with: serve(port.policy)).hasSuffix("Connection: close\r\n\r\n0"))
     }
 
+    @Test func aBodyWithoutALengthIsSentInChunks() async throws {
+        final class Words: StreamedBody {
+            private let left = Monitor<[String]>(["three", "one"])
+
+            func next() async -> ByteBuffer? { left.withLock { $0.popLast() }.map { ByteBuffer(string: $0) } }
+        }
+        let server = try await serve(Port.mirror.policy) { _ in
+            var response = ServerResponse(200, body: .stream(Words(), length: nil))
+            response.closesConnection = true
+            return response
+        }
+        let response = try await exchange(Self.get, with: server)
+        #expect(response.contains("transfer-encoding: chunked\r\n") && response.contains("Connection: close\r\n"))
+        #expect(response.hasSuffix("\r\n\r\n3\r\none\r\n5\r\nthree\r\n0\r\n\r\n"))
+    }
+
     @Test func aUnixSocketIsServed() async throws {
         let directory = try TemporaryDirectory()
         defer { withExtendedLifetime(directory) {} }

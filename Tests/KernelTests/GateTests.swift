@@ -35,7 +35,7 @@ struct GateTests {
         try client.serve(image) { readers.finished == 1 }
         #expect(try readers.wait() == [.bytes(big)])
         let counters = try client.counters()
-        #expect(counters[.fillBytes, default: 0] >= UInt64(big.count))
+        #expect(counters[.residentBytes, default: 0] >= UInt64(big.count))
         #expect(counters[.blockedReaders] == 0)
         try requireNoSelfEvents(client)
     }

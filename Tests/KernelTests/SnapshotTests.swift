@@ -53,9 +53,6 @@ struct SnapshotTests {
         #expect(try client.ask(.makeSnapshot(id: 7, like: .none)) == done, "a number that is free again")
         #expect(isEmptied(gate))
         let counters = try agent.counters()
-        #expect(counters[.snapshotsMade] == 2)
-        #expect(counters[.snapshotsRemoved] == 1)
-        #expect(counters[.snapshotMakeErrors] == 1, "number 0")
         // Counted down after the directory is gone.
         #expect(Wait.until(.seconds(20)) { (try? agent.counters()[.snapshotTrash]) == 0 })
         #expect(counters[.selfEvents] == 0)

@@ -161,7 +161,7 @@ import Testing
             #expect(fixture.gate.counts.fills == 8 && fixture.gate.resident(image.blob) == 8)
             for chunks in [3..<4, 8..<10, 19..<24] { await expect(fixture, image, chunks) }
             #expect(fixture.gate.counts.fills == 8, "a chunk of the trace was not here")
-            #expect(agent.metrics.traces.chunks.value == 8 && agent.metrics.traces.bytes.value == 8 * 256 << 10)
+            #expect(agent.metrics.traces.chunks.value == 8)
             let event = agent.metrics.events.events(after: 0).events.first { $0.kind == .traceReplayed }
             #expect(event?.detail.hasPrefix("8 of 8 chunks") == true, "\(event?.detail ?? "no event")")
             // Mounted already: no second look.

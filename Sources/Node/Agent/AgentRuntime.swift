@@ -139,7 +139,7 @@ package final class AgentRuntime: Sendable {
         buckets = .forAgent(settings, indexer: indexerHTTP, work: layerWork, fetchQueue: fetchQueue, logger: logger)
         registry.use(buckets: buckets)
         let pod = PodEnvironment()
-        InstallerMetric.declare(in: metrics.registry, pod: pod)
+        InstallerMetric.declare(in: metrics, pod: pod)
         services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
         startup = NodeStartup(gate: gate, cluster: cluster, services: services, pod: pod, logger: logger)
         let indexRequests =

@@ -54,11 +54,12 @@ struct SelfDescription: Encodable {
     let controllerMetrics: [MetricsRegistry.Declaration] = ControllerMetrics().registry.declarations
 
     init() {
-        let registry: MetricsRegistry = AgentMetrics().registry
+        let agent = AgentMetrics()
+        let registry: MetricsRegistry = agent.registry
         _ = ClusterMetrics(registry)
         _ = MirrorMetrics(registry)
         _ = IndexerMetrics(registry)
-        InstallerMetric.declare(in: registry, pod: PodEnvironment())
+        InstallerMetric.declare(in: agent, pod: PodEnvironment())
         BypassedPulls.declareMetric(in: registry, of: nil)
         metrics = registry.declarations
     }

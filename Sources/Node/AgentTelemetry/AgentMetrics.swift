@@ -27,7 +27,6 @@ package final class AgentMetrics: Sendable {
     let registryRetries: MetricFamily<Counter>
     package let mountSeconds: Histogram
     package let mountErrors: MetricFamily<Counter>
-    package let umountErrors: MetricFamily<Counter>
     package let quarantines: Gauge
     package let gateConnected: Gauge
     package let mirrorOnly: Gauge
@@ -39,8 +38,6 @@ package final class AgentMetrics: Sendable {
     package let preheatImages: MetricFamily<Gauge>
     package let preheatListInvalid: Gauge
     package let strandedImages: Gauge
-    package let scrubbedBytes: Counter
-    package let spansDropped: Counter
     package let catalogueErrors: MetricFamily<Counter>
     package let imageParts: MetricFamily<Counter>
     package let layers: MetricFamily<Counter>
@@ -53,6 +50,8 @@ package final class AgentMetrics: Sendable {
     package let indexerReceivedBytes: Counter
     package let indexerCacheBytes: Gauge
     package let containerImages: MetricFamily<Counter>
+    /// By program.
+    package let toleratedErrors: MetricFamily<Counter>
     package let traces: TraceMetrics
     package let retention: RetentionMetrics
     package let serving: ServingMetrics
@@ -61,8 +60,7 @@ package final class AgentMetrics: Sendable {
 
     /// Counters of the gate that may fall, and so are gauges here.
     private static let gauges: Set<GateProtocol.Counter> = [
-        .blockedReaders, .oldestBlockedMilliseconds, .residentBytes, .snapshotTrash, .taintedImages,
-        .indexerAuthorities, .deviceFiles, .engineReason, .kernelDefect, .unsafeMounts, .reservedBytes,
+        .blockedReaders, .oldestBlockedMilliseconds, .residentBytes, .taintedImages, .reservedBytes,
     ]
 
     /// Number of registry hosts with series of their own. Further ones count as `other`.
@@ -107,8 +105,6 @@ package final class AgentMetrics: Sendable {
             "chunkd_registry_retries_total", "Requests that were retried.", labels: [host, reasons])
         mountSeconds = registry.histogram("chunkd_mount_seconds", "Duration of mounts.")
         mountErrors = registry.counters("chunkd_mount_errors_total", "Mounts that failed.", labels: [reasons])
-        umountErrors = registry.counters(
-            "chunkd_umount_errors_total", "Unmounts that were refused or failed.", labels: [reasons])
         quarantines = registry.gauge("chunkd_quarantined_blobs", "Blobs whose source sent corrupt data.")
         gateConnected = registry.gauge("chunkd_gate_connected", "1 while connected to chunkgate.")
         mirrorOnly = registry.gauge("chunkd_mirror_only", "1 on a node that runs without chunkgate.")
@@ -126,10 +122,6 @@ package final class AgentMetrics: Sendable {
         strandedImages = registry.gauge(
             "chunkd_stranded_images",
             "Mounted images that cannot be completed: their sources or the disk space are gone.")
-        scrubbedBytes = registry.counter(
-            "chunkd_scrubbed_bytes_total", "Cached bytes verified by the background scrub.")
-        spansDropped = registry.counter(
-            "chunkd_spans_dropped_total", "Spans dropped because their trace reached its limit.")
         catalogueErrors = registry.counters(
             "chunkd_catalogue_errors_total", "Catalogue operations that failed.", labels: [reasons])
         imageParts = registry.counters(
@@ -163,14 +155,17 @@ package final class AgentMetrics: Sendable {
         indexerReceivedBytes = registry.counter(
             "chunkd_indexer_received_bytes_total", "Bytes of layers that nodes uploaded to this indexer.")
         indexerCacheBytes = registry.gauge("chunkd_indexer_cache_bytes", "Size of this indexer's cache of indexes.")
+        toleratedErrors = ProcessMetrics.declare(
+            in: registry, otherPrograms: ["chunkgate", "chunksnap", "installer"] + SnapshotMetrics.services)
         traces = TraceMetrics(registry)
         retention = RetentionMetrics(registry)
         serving = ServingMetrics(registry)
-        snapshots = SnapshotMetrics(registry)
+        snapshots = SnapshotMetrics(registry, toleratedErrors: toleratedErrors)
         engine = EngineMetrics(registry)
-        var counters: [GateProtocol.Counter: Counter] = [:]
+        var counters: [GateProtocol.Counter: Counter] = [.toleratedErrors: toleratedErrors["chunkgate"]]
         var gauges: [GateProtocol.Counter: Gauge] = [:]
         for counter in GateProtocol.Counter.allCases {
+            guard let help = counter.help else { continue }
             // These two have the names that the operations manual gives them. The first is the one to alert on.
             let name =
                 switch counter {
@@ -179,14 +174,13 @@ package final class AgentMetrics: Sendable {
                 default: "chunkd_gate_" + Self.snakeCase("\(counter)")
                 }
             if Self.gauges.contains(counter) {
-                gauges[counter] = registry.gauge(name, counter.help)
+                gauges[counter] = registry.gauge(name, help)
             } else {
-                counters[counter] = registry.counter(name + "_total", counter.help)
+                counters[counter] = registry.counter(name + "_total", help)
             }
         }
         gate = counters
         gateGauges = gauges
-        ProcessMetrics.declare(in: registry)
     }
 
     /// How the requests to one host have ended: a registry, a token server or a blob store.

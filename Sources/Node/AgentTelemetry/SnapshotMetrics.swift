@@ -5,13 +5,12 @@ import Telemetry
 /// chunksnap's counters, as it last reported them. Thread-safe.
 package final class SnapshotMetrics: Sendable {
     private static let reasons: [String] = ["invalid", "not_found", "exists", "precondition", "unavailable"]
-    private static let services: [String] = ["watchdog", "csi"]
+    static let services: [String] = ["watchdog", "csi"]
 
     private let errors: MetricFamily<Counter>
     private let skippedLayers: Counter
     private let undecided: Counter
-    private let toleratedErrors: Counter
-    private let serviceErrors: MetricFamily<Counter>
+    private let toleratedErrors: MetricFamily<Counter>
     private let mislabelledCount: Gauge
     private let last: Mutex<SnapshotterCountersRequest?> = Mutex(nil)
 
@@ -20,7 +19,7 @@ package final class SnapshotMetrics: Sendable {
     package var running: [String] { last.withLock { $0?.running ?? [] } }
     package var nativeImages: [String] { last.withLock { $0?.nativeImages ?? [] } }
 
-    init(_ registry: MetricsRegistry) {
+    init(_ registry: MetricsRegistry, toleratedErrors: MetricFamily<Counter>) {
         errors = registry.counters(
             "chunkd_snapshot_errors_total", "Failed calls of the snapshots service.",
             labels: [MetricLabel("reason", values: Self.reasons)])
@@ -29,13 +28,7 @@ package final class SnapshotMetrics: Sendable {
         undecided = registry.counter(
             "chunkd_snapshot_undecided_total",
             "Layers left to containerd because the kind of their image could not be determined.")
-        toleratedErrors = registry.counter(
-            "chunkd_snapshot_tolerated_errors_total",
-            "Failed steps after which chunksnap continued. Its log names them.")
-        serviceErrors = registry.counters(
-            "chunkd_service_tolerated_errors_total",
-            "Failed steps after which the watchdog or the CSI driver continued. Its log names them.",
-            labels: [MetricLabel("service", values: Self.services)])
+        self.toleratedErrors = toleratedErrors
         mislabelledCount = registry.gauge(
             "chunkd_snapshot_mislabelled_images",
             "Images that an earlier version recorded under the names of other images' layers, up to 16.")
@@ -45,12 +38,12 @@ package final class SnapshotMetrics: Sendable {
         for reason in Self.reasons { errors[reason].mirror(total: totals.errors[reason] ?? 0) }
         skippedLayers.mirror(total: totals.skippedLayers)
         undecided.mirror(total: totals.undecidedLayers)
-        toleratedErrors.mirror(total: totals.toleratedErrors ?? 0)
+        toleratedErrors["chunksnap"].mirror(total: totals.toleratedErrors ?? 0)
         mislabelledCount.set(UInt64(totals.mislabelledImages?.count ?? 0))
         last.withLock { $0 = totals }
     }
 
     package func mirror(_ report: ToleratedErrorsRequest) {
-        if Self.services.contains(report.service) { serviceErrors[report.service].mirror(total: report.total) }
+        if Self.services.contains(report.service) { toleratedErrors[report.service].mirror(total: report.total) }
     }
 }

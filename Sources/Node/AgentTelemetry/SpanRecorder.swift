@@ -23,14 +23,10 @@ package final class SpanRecorder: Sendable {
     package func spanID() -> SpanID { random.withLock { SpanID(using: &$0) } }
 
     /// Adds spans that have ended.
-    /// - Returns: the number of spans for which there was no room.
-    @discardableResult
-    package func add(_ ended: [SpanTracker.Ended]) -> UInt64 {
-        guard !ended.isEmpty else { return 0 }
-        return ring.withLock { ring in
-            let before = ring.dropped
+    package func add(_ ended: [SpanTracker.Ended]) {
+        guard !ended.isEmpty else { return }
+        ring.withLock { ring in
             for trace in ended { ring.add(trace.spans, of: trace.trace) }
-            return ring.dropped - before
         }
     }
 

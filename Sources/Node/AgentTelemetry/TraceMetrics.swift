@@ -19,7 +19,6 @@ package struct TraceMetrics: Sendable {
     package let replays: MetricFamily<Counter>
     package let errors: MetricFamily<Counter>
     package let chunks: Counter
-    package let bytes: Counter
 
     init(_ registry: MetricsRegistry) {
         replays = registry.counters(
@@ -29,6 +28,5 @@ package struct TraceMetrics: Sendable {
             "chunkd_trace_errors_total", "Access traces that could not be looked up or used.",
             labels: [MetricLabel("reason", upTo: 48)])
         chunks = registry.counter("chunkd_trace_chunks_total", "Chunks requested by trace replay.")
-        bytes = registry.counter("chunkd_trace_bytes_total", "Uncompressed bytes requested by trace replay.")
     }
 }

@@ -5,9 +5,7 @@ import Telemetry
 /// The metrics about peers. Declared once; every label is bounded. Thread-safe.
 package struct ClusterMetrics: Sendable {
     let members: MetricFamily<Gauge>
-    let changes: MetricFamily<Counter>
     let refusals: MetricFamily<Counter>
-    let gossipBytes: MetricFamily<Counter>
     let gossipErrors: MetricFamily<Counter>
     let served: MetricFamily<Counter>
     let servedBytes: Counter
@@ -17,13 +15,10 @@ package struct ClusterMetrics: Sendable {
     let crossZoneBytes: Counter
     let zone: MetricFamily<Gauge>
     let deltas: MetricFamily<Counter>
-    let ignoredTraces: Counter
     let complaints: Counter
     let quarantined: MetricFamily<Counter>
-    let seedErrors: MetricFamily<Counter>
     let refused: MetricFamily<Counter>
     let certificateExpiry: Gauge
-    let indexBlobs: Gauge
     let indexBytes: Gauge
 
     package init(_ registry: MetricsRegistry) {
@@ -31,15 +26,9 @@ package struct ClusterMetrics: Sendable {
         members = registry.gauges(
             "chunkd_cluster_members", "Cluster members known to this node, by state.",
             labels: [MetricLabel("state", values: states)])
-        changes = registry.counters(
-            "chunkd_cluster_member_changes_total", "Observed changes of member state, by new state.",
-            labels: [MetricLabel("state", values: states)])
         refusals = registry.counters(
             "chunkd_peer_refusals_total", "Connections, certificates and records that were rejected.",
             labels: [MetricLabel("reason", values: PeerRefusalReason.allCases.map(\.rawValue))])
-        gossipBytes = registry.counters(
-            "chunkd_gossip_bytes_total", "Bytes of gossip frames.",
-            labels: [MetricLabel("direction", values: ["in", "out"])])
         gossipErrors = registry.counters(
             "chunkd_gossip_errors_total", "Frames that were not delivered or not understood.",
             labels: [MetricLabel("reason", upTo: 64)])
@@ -63,22 +52,16 @@ package struct ClusterMetrics: Sendable {
         deltas = registry.counters(
             "chunkd_peer_deltas_total", "Chunks received as deltas. A failed one is requested again in full.",
             labels: [MetricLabel("result", values: ["applied", "failed"])])
-        ignoredTraces = registry.counter(
-            "chunkd_trace_contexts_ignored_total", "Peer requests with a malformed trace context.")
         complaints = registry.counter(
             "chunkd_peer_complaints_total", "Reports from peers that this node sent corrupt data.")
         quarantined = registry.counters(
             "chunkd_peer_quarantines_total", "Peers that were temporarily quarantined.",
             labels: [MetricLabel("reason", values: ["wrong_bytes"])])
-        seedErrors = registry.counters(
-            "chunkd_seed_errors_total", "Seeds that could not be resolved or joined.",
-            labels: [MetricLabel("reason", values: SeedProblem.Reason.allCases.map(\.rawValue))])
         refused = registry.counters(
             "chunkd_cluster_refused_total", "Entries dropped because a cluster table was full.",
             labels: [MetricLabel("table", values: ["members", "content", "own"])])
         certificateExpiry = registry.gauge(
             "chunkd_certificate_expiry_seconds", "When this node's certificate expires, in seconds since 1970.")
-        indexBlobs = registry.gauge("chunkd_index_blobs", "Blobs in the content index.")
         indexBytes = registry.gauge("chunkd_index_bytes", "Memory used by the content index.")
     }
 }

@@ -28,7 +28,6 @@ package struct MirrorMetrics: Sendable {
     let bytes: MetricFamily<Counter>
     let sentToPeers: Counter
     let failures: MetricFamily<Counter>
-    let recordErrors: MetricFamily<Counter>
     let cacheBytes: Gauge
     let evicted: Counter
 
@@ -48,9 +47,6 @@ package struct MirrorMetrics: Sendable {
         failures = registry.counters(
             "chunkd_mirror_failures_total", "Whole blobs not fetched; containerd falls back to the registry.",
             labels: [MetricLabel("reason", values: Self.failureReasons)])
-        recordErrors = registry.counters(
-            "chunkd_mirror_record_errors_total", "Images that could not be persisted across restarts.",
-            labels: [MetricLabel("operation", values: ["read", "write"])])
         cacheBytes = registry.gauge("chunkd_mirror_cache_bytes", "Bytes of whole blobs on this node's disk.")
         evicted = registry.counter(
             "chunkd_mirror_evicted_blobs_total", "Whole blobs removed to free space, or because they were damaged.")

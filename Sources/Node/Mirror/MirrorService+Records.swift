@@ -8,7 +8,6 @@ import Logging
 import OCISpec
 import RegistryClient
 import Synchronization
-import Telemetry
 
 // Keeps images over restarts: those on disk are shared again before they are pulled again.
 extension MirrorService {
@@ -19,7 +18,7 @@ extension MirrorService {
             found = try await dependencies.disk.run { [records = dependencies.records] in
                 try records.load(limit: MirrorImageTable.maxImages)
             }
-        } catch { return note(recordError: error, "read") }
+        } catch { return note(recordError: error) }
         var unconfirmed: [(record: SharedImageRecords.Record, image: Reference, client: RegistryClient)] = []
         for record in found {
             // Releases up to 0.3.0 took another mirror's answer for the registry's.
@@ -84,15 +83,14 @@ extension MirrorService {
     }
 
     private func write(_ body: @escaping @Sendable () throws -> Void) async {
-        do { try await dependencies.disk.run(body) } catch { note(recordError: error, "write") }
+        do { try await dependencies.disk.run(body) } catch { note(recordError: error) }
     }
 
     func forget(_ manifest: Digest) async {
         await dependencies.disk.run { [records = dependencies.records] in records.remove(manifest) }
     }
 
-    private func note(recordError error: any Error, _ operation: String) {
-        dependencies.mirrorMetrics.recordErrors[operation].increment()
+    private func note(recordError error: any Error) {
         dependencies.logger.warning(
             "images of the mirror are not shared after a restart", metadata: ["error": "\(error)"])
     }

@@ -11,13 +11,17 @@ package enum ProcessMetrics {
     }
 
     /// Declares the process's own metrics, which are updated at each scrape.
-    package static func declare(in registry: MetricsRegistry) {
+    /// - Returns: the counters of tolerated errors, in which the caller mirrors those of `otherPrograms`.
+    @discardableResult
+    package static func declare(in registry: MetricsRegistry, otherPrograms: [String] = []) -> MetricFamily<Counter> {
         let memory = registry.gauge("process_resident_memory_bytes", "Resident memory size in bytes.")
-        let errors: Counter = registry.counter(
-            "chunkd_tolerated_errors_total", "Failed steps after which the process continued. Its log names them.")
+        let errors = registry.counters(
+            "chunkd_tolerated_errors_total", "Failed steps after which a program continued. Its log names them.",
+            labels: [MetricLabel("program", values: ["chunkd"] + otherPrograms)])
         registry.onCollect {
             memory.set(residentBytes())
-            errors.mirror(total: ToleratedErrors.count)
+            errors["chunkd"].mirror(total: ToleratedErrors.count)
         }
+        return errors
     }
 }

@@ -366,7 +366,6 @@ import Testing
         let own = try #require(served.request?.trace)
         #expect(served.parent == asker.span && own.trace == asker.trace && own.span != asker.span)
         #expect(supplier.asked.map(\.trace) == [own], "what the supplier does for it is a part of the answer")
-        #expect(!served.isTraceIgnored)
 
         request.trace = nil
         var http = PeerHTTP.Call.patient(PeerCall.chunks(request).target)
@@ -376,7 +375,7 @@ import Testing
             http, to: node.endpoint, try peers.begin(), sink: .collecting(limit: FakeSupplier.chunkSize))
         #expect(result.head.status == 200 && result.body == supplier.bytes(1))
         #expect(await Wait.eventually(.seconds(20)) { node.all.count == 2 })
-        #expect(node.all.last?.isTraceIgnored == true && node.all.last?.parent == nil)
+        #expect(node.all.last?.parent == nil)
         await peers.shutDown()
         await client.shutDown()
         await node.server.stop()

@@ -195,7 +195,6 @@ package enum GateProtocol {
         case blockedReaders = 9
         case oldestBlockedMilliseconds = 10
         case fills = 11
-        case fillBytes = 12
         case fillMismatches = 13
         case fillWriteErrors = 14
         case localCopies = 15
@@ -208,11 +207,7 @@ package enum GateProtocol {
         case mapFallbacks = 22
         case residentBytes = 23
         case verifyFailures = 24
-        case snapshotsMade = 25
-        case snapshotsRemoved = 26
-        case snapshotMakeErrors = 27
-        case snapshotRemoveErrors = 28
-        case snapshotUsageErrors = 29
+        // 12 and 25 to 29 are retired.
         case snapshotLeftovers = 30
         case snapshotTrash = 31
         /// Images in use now whose readers may have read zeros.

@@ -30,8 +30,6 @@ package struct TraceRing {
 
     /// Number of traces that were evicted.
     package private(set) var evicted: UInt64 = 0
-    /// Number of spans over the limit of their trace.
-    package private(set) var dropped: UInt64 = 0
 
     package init(limits: Limits = Limits()) { self.limits = limits }
 
@@ -51,7 +49,6 @@ package struct TraceRing {
         kept[id]?.spans += spans.prefix(over == 0 ? spans.count : max(0, room - 1))
         if over > 0, room > 0 { kept[id]?.spans += spans.suffix(1) }
         kept[id]?.dropped += over
-        dropped += UInt64(over)
         if kept[id]?.isNotable == false, spans.contains(where: isNotable) { promote(id) }
     }
 

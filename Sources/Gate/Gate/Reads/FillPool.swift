@@ -158,7 +158,6 @@ final class FillPool: Sendable {
             return writeFailed(open, fill.at, error)
         }
         counters.add(.fills)
-        counters.add(.fillBytes, UInt64(fill.length))
         finish(open, fill.at)
         return (.resident, 0)
     }

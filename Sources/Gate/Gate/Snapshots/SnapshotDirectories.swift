@@ -14,7 +14,6 @@ final class SnapshotDirectories: Sendable {
     let mapped: MappedLayers
     let trash: SnapshotTrash
     private let store: Store
-    private let counters: GateCounters
     private let log: GateLog
     private let engine: any Engine
     private let quick = JobThread("snapshots", capacity: 256)
@@ -24,7 +23,7 @@ final class SnapshotDirectories: Sendable {
     /// A disk that cannot be written or read is no error here: only the requests that need it fail.
     init(store: Store, counters: GateCounters, log: GateLog, engine: any Engine) {
         self.engine = engine
-        (self.store, self.counters, self.log) = (store, counters, log)
+        (self.store, self.log) = (store, log)
         path = store.directory.root + "/snapshots"
         mapped = MappedLayers(store.directory)
         trash = SnapshotTrash(store.directory.root + "/trash", counters: counters, log: log)
@@ -60,9 +59,7 @@ final class SnapshotDirectories: Sendable {
         if request == .awaitDeletion { return trash.afterDeletion { answer(.done()) } }
         guard case .snapshotUsage(let id) = request else { return quick.add { [self] in carryOut(request, answer) } }
         if !slow.add(id, { [self] _ in measure(id, answer) }) {
-            refuse(
-                answer, .snapshotUsageErrors,
-                SystemError(EAGAIN, "measure snapshot", "\(id): too many pending requests"))
+            refuse(answer, SystemError(EAGAIN, "measure snapshot", "\(id): too many pending requests"))
         }
         return true
     }
@@ -71,30 +68,28 @@ final class SnapshotDirectories: Sendable {
         switch request {
         case .makeSnapshot(let id, .snapshot(let model), _) where model == id: seal(id, answer)
         case .makeSnapshot(let id, let like, let namespace):
-            attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in
+            attempt(answer) { () throws(SystemError) in
                 let (isNew, isShifted) = try make(id, like: like, in: namespace)
-                if isNew { counters.add(.snapshotsMade) }
                 return .reply(
                     errno: isNew ? 0 : UInt32(EEXIST), value: isShifted ? 1 : 0,
                     message: isNew ? "" : "snapshot \(id) already exists")
             }
         case .removeSnapshot(let id):
-            attempt(answer, .snapshotRemoveErrors) { () throws(SystemError) in
+            attempt(answer) { () throws(SystemError) in
                 if let user = try user(of: id) {
                     throw SystemError(EBUSY, "remove snapshot", "\(id) is mounted at \(user)")
                 }
                 mapped.remove(id)
                 let found = try trash.take("\(id)", from: opened())
-                if found { counters.add(.snapshotsRemoved) }
                 return .done(found ? 1 : 0)
             }
         case .mapLayers(let id, let lowers, let namespace, let image):
-            attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in
+            attempt(answer) { () throws(SystemError) in
                 try mapped.show(GateProtocol.Stack(lowers: lowers, image: image), for: id, in: namespace)
                 return .done()
             }
         case .listSnapshots(let after):
-            attempt(answer, .snapshotUsageErrors) { () throws(SystemError) in .snapshots(try list(after: after)) }
+            attempt(answer) { () throws(SystemError) in .snapshots(try list(after: after)) }
         default: break
         }
     }
@@ -104,30 +99,27 @@ final class SnapshotDirectories: Sendable {
         do throws(SystemError) {
             if let value: UInt64 = try seal.read() { return answer(.done(value)) }
             let isQueued: Bool = slow.add(id) { [self] _ in
-                attempt(answer, .snapshotMakeErrors) { () throws(SystemError) in .done(try seal.make()) }
+                attempt(answer) { () throws(SystemError) in .done(try seal.make()) }
             }
             if !isQueued { throw SystemError(EAGAIN, "seal snapshot", "\(id): too many pending requests") }
-        } catch { refuse(answer, .snapshotMakeErrors, error) }
+        } catch { refuse(answer, error) }
     }
 
     private func measure(_ id: UInt64, _ answer: SnapshotAnswer) {
-        attempt(answer, .snapshotUsageErrors) { () throws(SystemError) in
+        attempt(answer) { () throws(SystemError) in
             let usage = try TreeUsage.measure(try Directory.open("\(id)/fs", beneath: opened()))
             return .snapshotUsage(id: id, bytes: usage.bytes, inodes: usage.inodes)
         }
     }
 
-    private func attempt(
-        _ answer: SnapshotAnswer, _ failures: GateProtocol.Counter, _ body: () throws(SystemError) -> GateProtocol.Event
-    ) {
-        do throws(SystemError) { answer(try body()) } catch { refuse(answer, failures, error) }
+    private func attempt(_ answer: SnapshotAnswer, _ body: () throws(SystemError) -> GateProtocol.Event) {
+        do throws(SystemError) { answer(try body()) } catch { refuse(answer, error) }
     }
 
-    private func refuse(_ answer: SnapshotAnswer, _ failures: GateProtocol.Counter, _ error: SystemError) {
+    private func refuse(_ answer: SnapshotAnswer, _ error: SystemError) {
         // A snapshot that exists already, or is gone, is a normal answer to chunksnap. Any other error is a problem of
         // the node.
         if ![EEXIST, ENOENT].contains(error.errno) {
-            counters.add(failures)
             log.log(.warning, "snapshot request refused", ["error": "\(error)"])
         }
         answer(.refused(error.errno, "\(error)"))

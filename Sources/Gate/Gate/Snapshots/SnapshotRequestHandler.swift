@@ -11,13 +11,12 @@ final class SnapshotRequestHandler: Sendable {
     private let layers: SnapshotLayers
     /// Sends to chunkd, which has to know the mounted images, or it would not fetch for their readers.
     private let outbox: Outbox
-    private let counters: GateCounters
     private let log: GateLog
     /// The native images that are mounted for containerd.
     private let held = Mutex<[Digest: (info: GateProtocol.ImageInfo, digests: ManifestDigests)]>([:])
 
-    init(images: ImageAdmin, layers: SnapshotLayers, outbox: Outbox, counters: GateCounters, log: GateLog) {
-        (self.images, self.layers, self.outbox, self.counters, self.log) = (images, layers, outbox, counters, log)
+    init(images: ImageAdmin, layers: SnapshotLayers, outbox: Outbox, log: GateLog) {
+        (self.images, self.layers, self.outbox, self.log) = (images, layers, outbox, log)
     }
 
     /// Forgets all native images. A chunksnap that has just connected names again those that it needs.
@@ -96,7 +95,6 @@ final class SnapshotRequestHandler: Sendable {
         case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids, after: results)))
         case .removeSnapshot(let id):
             try layers.remove(id)
-            counters.add(.snapshotsRemoved)
             return .done(1)
         default: break
         }

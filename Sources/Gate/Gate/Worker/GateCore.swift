@@ -79,7 +79,7 @@ final class GateCore: Sendable {
         migration = MetacopyMigration(store.directory, log: log)
         oldSkeletons = OldSkeletons(store.directory, trash: snapshots.trash)
         containerImages = SnapshotRequestHandler(
-            images: images, layers: snapshotLayers, outbox: outbox, counters: counters, log: log)
+            images: images, layers: snapshotLayers, outbox: outbox, log: log)
     }
 
     /// Starts every thread. From then on events are answered.

@@ -22,7 +22,6 @@ struct ImageAdministration {
             return reply
         } catch {
             let error: ControlError = ControlError.from(error)
-            metrics.umountErrors[error.code.rawValue].increment()
             logger.warning(
                 "umount failed", metadata: ["manifest": "\(request.manifestDigest)", "error": "\(error)"])
             throw error

@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChartPrograms
 import ControlAPI
 import Synchronization
@@ -27,7 +28,8 @@ extension InstallerStatus {
 enum InstallerMetric {
     private static let maxReasons: Int = 32
 
-    static func declare(in registry: MetricsRegistry, pod: PodEnvironment) {
+    static func declare(in metrics: AgentMetrics, pod: PodEnvironment) {
+        let registry = metrics.registry
         let info = registry.gauges(
             "chunkd_installer_info",
             "1 for the state of the chart's installer and its reason. Unless it is done, new pods may not use chunkd.",
@@ -35,9 +37,7 @@ enum InstallerMetric {
                 MetricLabel("state", values: InstallerStatus.State.allCases.map(\.rawValue)),
                 MetricLabel("reason", upTo: maxReasons),
             ])
-        let errors: Counter = registry.counter(
-            "chunkd_installer_tolerated_errors_total",
-            "Failed steps after which the chart's installer continued. The log of the container gate names them.")
+        let errors = metrics.toleratedErrors["installer"]
         let current = Mutex<Gauge?>(nil)
         registry.onCollect {
             guard let status = pod.installation else { return }

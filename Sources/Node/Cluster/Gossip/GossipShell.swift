@@ -106,7 +106,6 @@ final class GossipShell: GossipHandler {
 
     private func note(_ member: Member) {
         guard member.record.name != view.own else { return }
-        view.clusterMetrics.changes["\(member.state)"].increment()
         let kind: NodeEvent.Kind =
             switch member.state {
             case .alive: .peerJoined
@@ -165,7 +164,6 @@ final class GossipShell: GossipHandler {
                     } else {
                         try await client.greet(bytes, at: address)
                     }
-                view.clusterMetrics.gossipBytes["out"].increment(by: UInt64(bytes.count))
                 view.contacts.withLock { $0.noteAnswer(at: text, now: view.now) }
                 // A seed can lead back to this node, or to another one with its name.
                 if name != view.own {
@@ -225,7 +223,6 @@ final class GossipShell: GossipHandler {
 
     /// Decodes a frame. Records that are no news, and those that their owners have not signed, are left out.
     func verified(_ bytes: [UInt8], from peer: NodeName) -> GossipFrame? {
-        view.clusterMetrics.gossipBytes["in"].increment(by: UInt64(bytes.count))
         var frame: GossipFrame
         do throws(PeerWireError) { frame = try GossipCodec.decode(bytes).frame } catch {
             view.clusterMetrics.gossipErrors["malformed"].increment()

@@ -7,7 +7,6 @@ import Logging
 import PeerNetwork
 import Settings
 import Synchronization
-import Telemetry
 
 /// Looks up the addresses of other nodes: the seeds of the settings and of the seeds file. This has a thread of its
 /// own, since a name server that does not answer takes half a minute per name.
@@ -48,11 +47,7 @@ final class SeedFinder: Sendable {
             // The domain may have changed.
             if found.addresses.isEmpty, question != seed { found = Self.resolve(seed) }
             seeds.note(seed, found.addresses, full: found.full, isJoined: isJoined, now: view.now)
-            if found.addresses.isEmpty {
-                view.clusterMetrics.seedErrors[SeedProblem.Reason.name.rawValue].increment()
-            }
         }
-        for problem in wrong { view.clusterMetrics.seedErrors[problem.reason.rawValue].increment() }
         report(wrong + seeds.problems, &known)
         view.contacts.withLock { [seeds, known] in ($0.seeds, $0.seedProblems) = (seeds, known) }
         gossip.post(.seeds(seeds.addresses))

@@ -3,8 +3,7 @@ import PeerNetwork
 
 /// A problem with a seed, which keeps this node from finding others through it.
 struct SeedProblem: Equatable, Sendable {
-    /// A metric label.
-    enum Reason: String, CaseIterable, Sendable {
+    enum Reason: String, Sendable {
         /// The seeds file cannot be read.
         case file
         /// A name has no address, or is not a valid name.

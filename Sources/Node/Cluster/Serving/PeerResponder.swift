@@ -111,7 +111,6 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
 
     /// Adds an answer as a span to the trace of its request.
     private func record(_ served: PeerServed) {
-        if served.isTraceIgnored { view.clusterMetrics.ignoredTraces.increment() }
         guard let request = served.request, let own = request.trace, let parent = served.parent else { return }
         let end = SpanRecorder.now
         let key: BlobKey? = blobs.table.withLock { $0.byID[request.blob] }
@@ -123,8 +122,7 @@ final class PeerResponder: ChunkSupplier, ComplaintHandler, ReportSupplier {
                 rank: request.rank.rawValue, count: request.count),
             begin: end - served.elapsed, end: end, bytes: served.bytes, result: served.outcome.rawValue,
             isError: [.lost, .unreadable].contains(served.outcome))
-        view.metrics.spansDropped.increment(
-            by: dependencies.spans.add([SpanTracker.Ended(trace: own.trace, spans: [span])]))
+        dependencies.spans.add([SpanTracker.Ended(trace: own.trace, spans: [span])])
     }
 
     private func endUpload(_ ticket: UInt64, isSent: Bool) {

@@ -146,7 +146,6 @@ final class ClusterView: Sendable {
         clusterMetrics.members["suspect"].set(counts.suspect - gone.suspect)
         clusterMetrics.members["dead"].set(counts.dead - gone.dead)
         clusterMetrics.members["left"].set(counts.left + gone.suspect + gone.dead)
-        clusterMetrics.indexBlobs.set(index.blobCount)
         clusterMetrics.indexBytes.set(index.byteCount)
     }
 

@@ -227,7 +227,6 @@ struct BulkJobs {
             metrics.hydratedBytes.increment(by: UInt64(next.bytes))
         case .replay:
             metrics.traces.chunks.increment(by: UInt64(next.keys.count))
-            metrics.traces.bytes.increment(by: UInt64(next.bytes))
             jobs[number].outcome.asked += UInt64(next.keys.count)
         case .prefetch, .start, .lateStart: retained.subtract(next.keys)
         case .retention: retained.formUnion(next.keys)

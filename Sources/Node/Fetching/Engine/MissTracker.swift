@@ -171,6 +171,6 @@ struct MissTracker {
 
     private func record(_ ended: [SpanTracker.Ended]) {
         guard !ended.isEmpty else { return }
-        metrics.spansDropped.increment(by: recorder.add(ended))
+        recorder.add(ended)
     }
 }

@@ -8,7 +8,6 @@ import ImageState
 import LinuxSystem
 import Logging
 import Settings
-import Telemetry
 
 /// Hashes all chunks on disk, slowly and repeatedly, so that damage is found and repaired before a reader meets it.
 ///
@@ -139,7 +138,6 @@ package actor Scrubber {
         progress.cursor = next
         let bytes = UInt64(result.checked) * mean
         progress.bytes += bytes
-        dependencies.metrics.scrubbedBytes.increment(by: bytes)
         if !result.bad.isEmpty {
             await replace(result.bad, of: target)
             return Self.damagePause

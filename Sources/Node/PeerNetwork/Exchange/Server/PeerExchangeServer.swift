@@ -90,7 +90,6 @@ package final class PeerExchangeServer: PeerRequestHandler {
         }
         var asked = ActiveRequest(peer: request.peer, call: call, began: began)
         if case .chunks(var wanted) = call {
-            asked.isTraceIgnored = wanted.trace == nil && request.header(TraceContext.field) != nil
             if let asker = wanted.trace {
                 // The supplier gets the span of this answer as the asking span.
                 asked.parent = asker.span
@@ -108,7 +107,6 @@ package final class PeerExchangeServer: PeerRequestHandler {
         var call: PeerCall?
         let began: ContinuousClock.Instant
         var parent: SpanID?
-        var isTraceIgnored = false
     }
 
     private func respond(to request: PeerRequest, _ call: PeerCall, _ asked: ActiveRequest) async -> PeerResponse {
@@ -284,7 +282,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
         observer(
             PeerServed(
                 peer: asked.peer, kind: asked.call?.kind ?? .unknown, request: request, parent: asked.parent,
-                isTraceIgnored: asked.isTraceIgnored, outcome: outcome, detail: detail, bytes: bytes,
+                outcome: outcome, detail: detail, bytes: bytes,
                 wireBytes: wireBytes ?? bytes, elapsed: ContinuousClock.now - asked.began))
     }
 }

@@ -119,8 +119,6 @@ package struct PeerServed: Sendable {
     package let request: ChunkRequest?
     /// The span that asked, within a trace.
     package let parent: SpanID?
-    /// Whether the request named a trace that could not be parsed. It was answered as if it had named none.
-    package let isTraceIgnored: Bool
     package let outcome: Outcome
     /// A further closed word: a denial, a parse error. Empty when there is nothing to add.
     package let detail: String
