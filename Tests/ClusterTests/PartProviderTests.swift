@@ -227,7 +227,7 @@ import Testing
                 documents.indices.contains($0) ? try? File.sealed(name: "document", documents[$0]) : nil
             }
             for document in [MetadataDocument.config, .index] {
-                metadata.settle(document, of: image.manifest, isHere: true)
+                metadata.resolve(document, of: image.manifest, isHere: true)
             }
             return Fixture(expected: documents, ownersRecord: .partial) { metadata.withdraw(image.manifest) }
         }

@@ -39,7 +39,7 @@ import Testing
     }
 
     private func takeOver(in cache: BlobCache) -> Bool {
-        cache.takeOver(BlobCacheTests.blob(digest, size), checksums: BlobCacheTests.checksums(bytes), from: origin)
+        cache.adopt(BlobCacheTests.blob(digest, size), checksums: BlobCacheTests.checksums(bytes), from: origin)
     }
 
     private func isServed(by cache: BlobCache) async -> Bool {

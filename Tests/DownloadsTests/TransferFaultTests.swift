@@ -163,7 +163,7 @@ import Testing
                 return nil
             }
             supplier.metadata.keep(name)
-            supplier.metadata.settle(.config, of: name, isHere: true)
+            supplier.metadata.resolve(.config, of: name, isHere: true)
             node.metadata.shareMetadata(named: name, key: ManifestKey(manifest: name.rawBytes)) { _ in nil }
             #expect(
                 await Wait.eventually(.seconds(30)) {

@@ -137,8 +137,8 @@ import Testing
             let digests: [Digest] = [[1], [2]].map { SHA256.hash($0 as [UInt8]) }
             for digest in digests {
                 metadata.shareMetadata(of: digest, key: ManifestKey(manifest: [1]), repository: image.name) { _ in nil }
-                metadata.settle(.config, of: digest, isHere: true)
-                metadata.settle(.trace, of: digest, isHere: true, validFor: .seconds(100))
+                metadata.resolve(.config, of: digest, isHere: true)
+                metadata.resolve(.trace, of: digest, isHere: true, validFor: .seconds(100))
             }
             metadata.keep(digests[0])
             let now: Duration = nodes[0].cluster.view.now

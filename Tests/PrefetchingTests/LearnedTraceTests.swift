@@ -103,7 +103,7 @@ import Testing
         ) {
             $0 == MetadataDocument.learnedTrace.rawValue ? try? File.sealed(name: "trace", document()) : nil
         }
-        node.cluster.metadata.settle(.learnedTrace, of: image.manifest, isHere: true)
+        node.cluster.metadata.resolve(.learnedTrace, of: image.manifest, isHere: true)
     }
 
     private func metadata(on node: Node) -> SharedMetadata? {
@@ -249,7 +249,7 @@ import Testing
                 if number == MetadataDocument.learnedTrace.rawValue { await silence.value }
                 return nil
             }
-            hostile.cluster.metadata.settle(.learnedTrace, of: image.manifest, isHere: true)
+            hostile.cluster.metadata.resolve(.learnedTrace, of: image.manifest, isHere: true)
             try await nodes.run(node: 1) { node in
                 _ = try await node.agent.service.mount(MountRequest(reference: image.reference))
                 await read([6..<8], on: node)

@@ -48,7 +48,7 @@ import Testing
 
         func fetch(_ bundle: SmallFileBundle) async -> [[UInt8]]? { bundle.verified(Array(text.utf8)) }
         func offer(_ bundle: SmallFileBundle, of image: Digest) async {}
-        func settle(_ bundle: SmallFileBundle, isHere: Bool) { #expect(bundle.cachedBytes() == Array("card{1}".utf8)) }
+        func resolve(_ bundle: SmallFileBundle, isHere: Bool) { #expect(bundle.cachedBytes() == Array("card{1}".utf8)) }
     }
 
     @Test func aPeersSmallFilesAreVerified() async throws {

@@ -59,7 +59,7 @@ import Testing
         let status = census.status(of: layer.id)
         #expect(status.reason == .transferring && status.retainedBytes == 96 && status.storedBytes == 128)
         #expect(census.status(of: layer.id, needed: SegmentSet([0, 1])).copies == 1)
-        #expect(census.status(of: layer.id, needed: SegmentSet([1])).isSettled)
+        #expect(census.status(of: layer.id, needed: SegmentSet([1])).isConverged)
         #expect(census.status(of: try self.layer(2).id).reason == .notOffered)
     }
 

@@ -69,14 +69,16 @@ package struct RepositoryPattern: Hashable, Sendable {
         let head: String = pattern.firstIndex(of: "*").map { String(pattern[...$0]) } ?? String(pattern)
         let guess: Guess = Guess(head)
         guard !pattern.contains(";"), RepositoryPattern(guess.full) != nil else { return everything }
-        func forms(_ name: String) -> [String] { guess.isTree && !name.hasSuffix("*") ? [name, name + "/*"] : [name] }
-        var result: [RepositoryPattern] = forms(guess.full).map { RepositoryPattern(unchecked: $0) }
+        func spellings(_ name: String) -> [String] {
+            guess.isTree && !name.hasSuffix("*") ? [name, name + "/*"] : [name]
+        }
+        var result: [RepositoryPattern] = spellings(guess.full).map { RepositoryPattern(unchecked: $0) }
         // `docker.io/team` may be a namespace as well as an official image.
         if guess.full.hasPrefix(dockerHub + "library/"), !guess.full.hasSuffix("*"), !head.contains("library/") {
             result.append(RepositoryPattern(unchecked: guess.full.replacing("library/", with: "") + "/*"))
         }
         if let path = guess.pathWithoutRegistry {
-            result += forms(path).map { RepositoryPattern(unchecked: $0, isInAnyRegistry: true) }
+            result += spellings(path).map { RepositoryPattern(unchecked: $0, isInAnyRegistry: true) }
             // It may also be the beginning of a registry's name.
             if !path.contains("/"), let registries = RepositoryPattern(path) { result.append(registries) }
         }

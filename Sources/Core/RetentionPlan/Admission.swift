@@ -54,13 +54,13 @@ struct Admission {
         charges = Array(repeating: [], count: candidates.count)
         room = Room(capacities)
         shares = Shares(of: [room.total, Double(Self.maxLayers)])
-        let described: [RetainedImage] = images.map(\.image)
-        let isOutdated: [Bool] = Ranking.outdated(described, successors: successors, distrusted: distrusted)
-        let order: [Int] = Ranking.byUse(described)
+        let retained: [RetainedImage] = images.map(\.image)
+        let isOutdated: [Bool] = Ranking.outdated(retained, successors: successors, distrusted: distrusted)
+        let order: [Int] = Ranking.byUse(retained)
         let current: [Int] = order.filter { images[$0].isAvailable && !isOutdated[$0] }
 
-        admitFairly(current.filter { described[$0].supply != .stable }, isCurrent: true)
-        admitFairly(current.filter { described[$0].supply == .stable }, isCurrent: true)
+        admitFairly(current.filter { retained[$0].supply != .stable }, isCurrent: true)
+        admitFairly(current.filter { retained[$0].supply == .stable }, isCurrent: true)
         addSecondCopies()
         flooders = shares.exceeded
         admitFairly(order.filter { images[$0].isAvailable && isOutdated[$0] }, isCurrent: false)

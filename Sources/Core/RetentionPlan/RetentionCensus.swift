@@ -29,7 +29,7 @@ package struct RetentionStatus: Equatable, Sendable {
     /// Nil if every segment has a copy.
     package var reason: RetentionReason?
     /// Whether waiting would add no copies.
-    package var isSettled = false
+    package var isConverged = false
 }
 
 /// Counts copies in the inventories of the holders that answered. Any node can do so.
@@ -51,7 +51,7 @@ package struct RetentionCensus: Sendable {
             let reason: RetentionReason =
                 staying.isEmpty ? .noHolders : staying.allSatisfy { $0.value[id] != nil } ? .accessDenied : .notOffered
             return RetentionStatus(
-                bytes: listed.first?.layer.bytes ?? 0, reason: reason, isSettled: reason != .notOffered)
+                bytes: listed.first?.layer.bytes ?? 0, reason: reason, isConverged: reason != .notOffered)
         }
         let holdings = listed.filter { !$0.isRefused && $0.layer.isCutLike(layer) }
         let counts = (0..<layer.segmentCount).filter { needed?.contains($0) ?? true }
@@ -64,7 +64,7 @@ package struct RetentionCensus: Sendable {
             retainedBytes: bytes(counts.count { $0 > 0 }),
             storedBytes: UInt64(counts.reduce(0, +)) * layer.segmentBytes,
             reason: copies > 0 ? nil : wanted > 0 ? .transferring : reason(for: holdings[0].verdict),
-            isSettled: copies >= wanted)
+            isConverged: copies >= wanted)
     }
 
     /// The status of an image or model, which is that of its worst layer.
@@ -75,7 +75,7 @@ package struct RetentionCensus: Sendable {
             bytes: layers.reduce(0) { $0 + $1.bytes }, retainedBytes: layers.reduce(0) { $0 + $1.retainedBytes },
             storedBytes: layers.reduce(0) { $0 + $1.storedBytes },
             reason: RetentionReason.allCases.first { reason in layers.contains { $0.reason == reason } },
-            isSettled: layers.allSatisfy(\.isSettled))
+            isConverged: layers.allSatisfy(\.isConverged))
     }
 
     private func reason(for verdict: Verdict) -> RetentionReason {

@@ -86,7 +86,7 @@ package struct Suppliers: Sendable {
     }
 
     /// Sets an image's supply and use.
-    package func describe(_ image: inout RetainedImage, holders: Set<NodeName>) {
+    package func annotate(_ image: inout RetainedImage, holders: Set<NodeName>) {
         let all: [Copy] = copies[image.id] ?? []
         let whole: [NodeName] = all.filter(\.isWhole).map(\.node)
         let stable: [NodeName] = whole.filter { members[$0]?.isStable == true }

@@ -219,9 +219,9 @@ package final class ClusterNode: Sendable {
         return view.state.withLock { $0.announcements.version }
     }
 
-    /// Whether trackers have been told the records up to this version.
+    /// Whether the records up to this version have been announced to trackers.
     package func hasAnnounced(upTo version: UInt32) -> Bool {
-        view.state.withLock { $0.announcements.hasTold(upTo: version) }
+        view.state.withLock { $0.announcements.hasAnnounced(upTo: version) }
     }
 
     /// Lets a pull wait for `endRestoring`, before which it finds no base for deltas and sends no direct query. All

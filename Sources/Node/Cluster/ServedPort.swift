@@ -27,7 +27,7 @@ package final class ServedPort: Sendable {
     private let logger: Logger
     private let state = Mutex(State())
     /// Whether it was logged that the port cannot be opened.
-    private let isTold: Atomic<Bool> = Atomic(false)
+    private let hasReported: Atomic<Bool> = Atomic(false)
 
     package init(_ name: Name, _ address: AgentSettings.ListenAddress, _ metrics: AgentMetrics, _ logger: Logger) {
         self.name = name
@@ -87,14 +87,14 @@ package final class ServedPort: Sendable {
             metrics.serving.listening[name.rawValue].set(1)
             state.withLock { $0.failure = nil }
             if channel.localAddress?.port != nil { reserve(channel) }
-            let wasUnavailable: Bool = isTold.exchange(false, ordering: .relaxed)
+            let wasUnavailable: Bool = hasReported.exchange(false, ordering: .relaxed)
             if wasUnavailable { logger.notice("the port is now being served", metadata: ["address": "\(address)"]) }
             return channel
         } catch {
             metrics.serving.listenErrors[name.rawValue].increment()
             let reason: String = (error as? IOError).map { String(cString: strerror($0.errnoCode)) } ?? "\(error)"
             state.withLock { $0.failure = reason }
-            if !isTold.exchange(true, ordering: .relaxed) { tell(reason) }
+            if !hasReported.exchange(true, ordering: .relaxed) { tell(reason) }
             return nil
         }
     }

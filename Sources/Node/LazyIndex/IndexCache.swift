@@ -23,7 +23,7 @@ struct IndexCache: Sendable {
     private var entries: [Digest: Entry] = [:]
     private var uses: UInt64 = 0
 
-    /// Takes over the files of an earlier process. Their modification times are their last uses.
+    /// Restores the files of an earlier process. Their modification times are their last uses.
     init(directory: String, limit: UInt64) throws(SystemError) {
         (self.directory, self.limit) = (directory, limit)
         try Directory.create(directory, mode: 0o700)

@@ -31,7 +31,7 @@ extension MirrorService {
     /// for a piece is left to the registry. That happens below 17 kB/s per layer.
     private static let maxPieceWait: Duration = .seconds(240)
     /// containerd stores a layer just after its last byte.
-    private static let takeOverInterval: Duration = .milliseconds(100)
+    private static let adoptionInterval: Duration = .milliseconds(100)
 
     /// Joins the download of a blob, or starts one.
     /// - Parameter replacesCached: the caller has seen a cached copy, and cannot use it.
@@ -150,10 +150,10 @@ extension MirrorService {
         while !stream.isIdle, !isStopped.load(ordering: .relaxed) {
             if cache.stored(blob) != nil, !cache.reliesOnContainerd || blob.size <= BlobCache.smallSize { return }
             let isStored: Bool = await dependencies.disk.run {
-                cache.takeOver(blob, checksums: stream.checksums, from: request.reference.name)
+                cache.adopt(blob, checksums: stream.checksums, from: request.reference.name)
             }
             if isStored { return await noteStored(request) }
-            try? await Task.sleep(for: Self.takeOverInterval)
+            try? await Task.sleep(for: Self.adoptionInterval)
         }
         if blob.size > BlobCache.smallSize { cache.noteNotKept() }
     }

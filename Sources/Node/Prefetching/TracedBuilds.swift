@@ -38,7 +38,7 @@ final class TracedBuilds {
             images[key, default: []].append(manifest.digest)
             share(key)
             metadata.keep(key.name)
-            metadata.settle(.learnedTrace, of: key.name, isHere: true)
+            metadata.resolve(.learnedTrace, of: key.name, isHere: true)
         }
     }
 

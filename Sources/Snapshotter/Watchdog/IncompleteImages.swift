@@ -17,21 +17,21 @@ struct IncompleteImages {
     /// Snapshots that were found complete.
     private var complete: Set<String> = []
     /// The running containers at the last pass, if that left nothing to do.
-    private var settled: (tasks: Set<String>, at: ContinuousClock.Instant)?
+    private var lastIdlePass: (tasks: Set<String>, at: ContinuousClock.Instant)?
 
     init(socket: String, logger: Logger) { (client, self.logger) = (ContainerdClient(socket: socket), logger) }
 
     mutating func forget() async throws {
         let tasks = Set(try await client.tasks().map(\.id))
-        if let settled, settled.tasks == tasks, .now - settled.at < Self.repeatInterval { return }
-        settled = nil
+        if let lastIdlePass, lastIdlePass.tasks == tasks, .now - lastIdlePass.at < Self.repeatInterval { return }
+        lastIdlePass = nil
         try await client.removeLease(Self.lease, collecting: true)
         let leased = try await client.lease(Self.lease, seconds: 600)
         let result: Result<Bool, any Error>
         do { result = .success(try await pass(tasks, leased)) } catch { result = .failure(error) }
         // This also collects the forgotten images' snapshots, before another pull can find them.
         try await client.removeLease(Self.lease, collecting: true)
-        if try result.get() { settled = (tasks, .now) }
+        if try result.get() { lastIdlePass = (tasks, .now) }
     }
 
     /// Returns whether there is nothing more to do.

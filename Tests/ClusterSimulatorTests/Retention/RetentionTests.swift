@@ -53,7 +53,7 @@ extension RetentionCluster {
         let layer = cluster.useLayer(bytes: 4 * gib)
         cluster.run(seconds: 200)
         let status = cluster.status([layer])
-        #expect(status.copies == copies && status.isSettled && status.storedBytes == UInt64(copies) * layer.bytes)
+        #expect(status.copies == copies && status.isConverged && status.storedBytes == UInt64(copies) * layer.bytes)
     }
 
     @Test func onlyHoldersThatMayPullALayerKeepIt() {
@@ -216,7 +216,7 @@ extension RetentionCluster {
         cluster.addHolder(budget: 50 * gib)
         let new = cluster.fill(3)
         #expect(cluster.status(old + new.prefix(1)).copies == 2 && !cluster.hasExceededBudget)
-        #expect(cluster.status(new).copies == 1 && cluster.status(new).isSettled)
+        #expect(cluster.status(new).copies == 1 && cluster.status(new).isConverged)
     }
 
     @Test(arguments: [0, gib]) func diskPressureMovesAShareToOtherHolders(budget: UInt64) {
@@ -253,7 +253,7 @@ extension RetentionCluster {
         cluster.run(seconds: 100)
         #expect(cluster.movedBytes == moved && !cluster.hasExceededBudget)
         for status in layers.map({ cluster.status([$0]) }) {
-            #expect(status.isSettled && (status.copies > 0 || status.storedBytes == 0), "\(status)")
+            #expect(status.isConverged && (status.copies > 0 || status.storedBytes == 0), "\(status)")
         }
     }
 }

@@ -123,7 +123,7 @@ import Testing
         if arrives {
             offer(of: manifest)
             isHere.store(true, ordering: .releasing)
-            node.metadata.settle(.config, of: manifest, isHere: true)
+            node.metadata.resolve(.config, of: manifest, isHere: true)
         } else {
             node.images.part(manifest, alone: [blob])
         }
@@ -137,7 +137,7 @@ import Testing
         node.metadata.expect([.config], of: manifest)
         #expect(try await response(to: config) == .absent)
         #expect(try await response(to: config, wait: .milliseconds(1)) == .busy(.zero))
-        node.metadata.settle(.config, of: manifest, isHere: false)
+        node.metadata.resolve(.config, of: manifest, isHere: false)
         #expect(try await response(to: config, wait: .seconds(30)) == .absent)
     }
 
@@ -156,7 +156,7 @@ import Testing
     @Test func sharingMetadataLeavesTheRecordsToItsOwners() async throws {
         await join(manifest, key: nil)
         node.metadata.shareMetadata(of: manifest, key: ManifestKey(manifest: [3]), repository: "r.test/a") { _ in nil }
-        node.metadata.settle(.config, of: manifest, isHere: true)
+        node.metadata.resolve(.config, of: manifest, isHere: true)
         let ids: [WireID] = [publicIndex.blob, config.blob]
         node.partTable.publish(ids)
         #expect(node.partTable.publishChanges().isEmpty)

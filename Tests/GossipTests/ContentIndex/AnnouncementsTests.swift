@@ -39,10 +39,10 @@ import Testing
         _ = announcements.set(Names.blob(1), complete, now: .zero)
         let stored: UInt32 = announcements.version
         _ = run(&announcements, cluster(1), 0..<2)
-        #expect(!announcements.hasTold(upTo: stored))
+        #expect(!announcements.hasAnnounced(upTo: stored))
         _ = run(&announcements, cluster(3), 2..<5)
         _ = announcements.set(Names.blob(2), complete, now: .seconds(5))
-        #expect(announcements.hasTold(upTo: stored) && !announcements.hasTold(upTo: announcements.version))
+        #expect(announcements.hasAnnounced(upTo: stored) && !announcements.hasAnnounced(upTo: announcements.version))
     }
 
     @Test(

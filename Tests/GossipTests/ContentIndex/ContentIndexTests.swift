@@ -155,8 +155,8 @@ import Testing
     @Test func limitsAreKept() {
         var limits = ContentIndex.Limits()
         limits.nodes = 2
-        limits.told = 3
-        limits.toldPerNode = 2
+        limits.announced = 3
+        limits.announcedPerNode = 2
         var index = ContentIndex(limits: limits)
         #expect(apply(&index, node(1), Names.blob(1), version: 1, payload: [1], now: .zero) == .changed)
         #expect(apply(&index, node(1), Names.blob(2), version: 2, payload: [1], now: .zero) == .changed)
@@ -259,7 +259,7 @@ import Testing
 
     @Test func aNodesNewestImagesAreKnownWhateverTheirNumber() {
         var limits = ContentIndex.Limits()
-        limits.toldPerNode = 100
+        limits.announcedPerNode = 100
         var index = ContentIndex(limits: limits)
         index.setMember(node(1), zone: "", now: .zero)
         index.setMember(node(2), zone: "", now: .zero)

@@ -7,7 +7,7 @@ import ChunkCore
 package struct Announcements: Sendable {
     /// Limits and times.
     package struct Limits: Sendable, Equatable {
-        /// Maximum number of blobs that are told; the oldest are left out. 16,384 × about 150 bytes = 2.4 MB.
+        /// Maximum number of blobs that are announced; the oldest are left out. 16,384 × about 150 bytes = 2.4 MB.
         package var items = 16_384
         /// Maximum number of calls that start in one turn, each to another node: 16 per second with a turn every half
         /// second. Each call may need a handshake, which takes about one millisecond of CPU time at both ends.
@@ -17,11 +17,11 @@ package struct Announcements: Sendable {
         /// Maximum number of names that are compared in one turn to find trackers. This takes about one millisecond.
         package var namesPerTurn = 500_000
         /// Maximum number of records per second that a tracker gets when all nodes change something at once.
-        package var toldPerSecond = 100.0
+        package var announcedPerSecond = 100.0
         /// Maximum number of records per second that a tracker gets when all nodes notice that it replaced another
         /// tracker.
         package var replacedPerSecond = 50.0
-        /// Time after which everything is told again (± 20 %), in case a tracker has lost it. See `stretch`.
+        /// Time after which everything is announced again (± 20 %), in case a tracker has lost it. See `stretch`.
         package var renewal = Duration.seconds(2 * 3600)
         /// Time after which a failed call is made again.
         package var retry = Duration.seconds(5)
@@ -39,7 +39,7 @@ package struct Announcements: Sendable {
         package init() {}
     }
 
-    /// The record that is told about one blob.
+    /// The record that is announced for one blob.
     package struct Item: Equatable, Sendable {
         package let blob: WireID
         /// The node's own count of its records. The highest version is valid.
@@ -63,25 +63,25 @@ package struct Announcements: Sendable {
     private struct Own {
         var record: ContentRecord
         var version: UInt32
-        /// Whether the record is from an earlier process. Such a record is told after all others.
+        /// Whether the record is from an earlier process. Such a record is announced after all others.
         var isRemembered: Bool
-        /// The marks of the trackers that were told this version.
-        var told: [UInt64] = []
-        /// The time when the record must be told next, or its trackers checked.
+        /// The marks of the trackers to which this version was sent.
+        var sentTo: [UInt64] = []
+        /// The time when the record must be announced next, or its trackers checked.
         var due: Duration
         /// Whether trackers are asked for other nodes while the record is not complete.
         var seeksPeers: Bool
-        /// The time when all trackers were last told, and the time until they are told again, before `stretch`.
+        /// The time when it was last sent to all trackers, and the time until it is sent again, before `stretch`.
         var renewal: (last: Duration, interval: Duration)
         /// The time when a tracker was last asked.
         var asked: Duration
 
-        /// The priority of the record. Higher ones are told first, and lower ones are dropped first when there are too
+        /// Records of higher priority are announced first, and lower ones are dropped first when there are too
         /// many.
         var rank: (Int, UInt32) { (isRemembered ? 0 : 1, version) }
     }
 
-    /// It may change only before anything was told.
+    /// It may change only before anything was announced.
     package var own: NodeName
     private let limits: Limits
     private var random: SplitMix64
@@ -92,7 +92,7 @@ package struct Announcements: Sendable {
     private var nodes = 1
     /// The time when the other trackers were last asked, by blob.
     private var exchanged: [WireID: Duration] = [:]
-    /// Number of blobs that are not told because there are too many.
+    /// Number of blobs that are not announced because there are too many.
     package private(set) var refusedCount = 0
 
     package init(own: NodeName, seed: UInt64, limits: Limits = Limits()) {
@@ -121,11 +121,11 @@ package struct Announcements: Sendable {
         guard known?.record != record, known != nil || record.state != .gone else { return nil }
         if known == nil, items.count >= limits.items { dropOldest() }
         version += 1
-        // A record that is still waiting to be told keeps its place in time.
-        let due = now + spread(limits.toldPerSecond) * Double.random(in: 0..<1, using: &random)
+        // A record that is still waiting to be announced keeps its place in time.
+        let due = now + spread(limits.announcedPerSecond) * Double.random(in: 0..<1, using: &random)
         items[blob] = Own(
             record: record, version: version, isRemembered: isRemembered && known?.isRemembered != false,
-            due: min(due, known.map { $0.told.isEmpty ? $0.due : due } ?? due), seeksPeers: seeksPeers,
+            due: min(due, known.map { $0.sentTo.isEmpty ? $0.due : due } ?? due), seeksPeers: seeksPeers,
             renewal: (now, renewal()), asked: known?.asked ?? now - limits.refresh)
         return version
     }
@@ -142,7 +142,7 @@ package struct Announcements: Sendable {
         refusedCount += oldest.count
     }
 
-    // MARK: - Telling
+    // MARK: - Announcing
 
     /// Returns the calls that are due. `isFetching` tells whether this node is fetching chunks of a blob now. Call it
     /// about twice per second.
@@ -157,20 +157,20 @@ package struct Announcements: Sendable {
         due.sort { $0.rank > $1.rank }
         var calls: [Call] = []
         for (blob, _) in due.prefix(max(16, limits.namesPerTurn / nodes)) {
-            tell(blob, index, isFetching: isFetching(blob), &calls, now)
+            announce(blob, index, isFetching: isFetching(blob), &calls, now)
         }
         return calls
     }
 
-    private mutating func tell(
+    private mutating func announce(
         _ blob: WireID, _ index: ContentIndex, isFetching: Bool, _ calls: inout [Call], _ now: Duration
     ) {
         guard var item = items[blob] else { return }
         if item.renewal.last + item.renewal.interval * Self.stretch(nodes: nodes, records: items.count) <= now {
-            (item.told, item.renewal) = ([], (now, renewal()))
+            (item.sentTo, item.renewal) = ([], (now, renewal()))
         }
-        let trackers = index.trackers(of: blob, without: own, isTold: true)
-        item.told = item.told.filter { mark in trackers.contains { $0.mark == mark } }
+        let trackers = index.trackers(of: blob, without: own, forAnnouncement: true)
+        item.sentTo = item.sentTo.filter { mark in trackers.contains { $0.mark == mark } }
         let isWanted =
             isFetching || item.seeksPeers && (item.record.state == .registered || item.record.state == .partial)
         var isPostponed = false
@@ -188,9 +188,9 @@ package struct Announcements: Sendable {
             if isWanted { calls[at].sought.append(blob) }
             return true
         }
-        for tracker in trackers where !item.told.contains(tracker.mark) {
+        for tracker in trackers where !item.sentTo.contains(tracker.mark) {
             if add(tracker) {
-                item.told.append(tracker.mark)
+                item.sentTo.append(tracker.mark)
                 if isWanted { item.asked = now }
             } else {
                 isPostponed = true
@@ -214,19 +214,19 @@ package struct Announcements: Sendable {
         items[blob] = item
     }
 
-    /// Whether each record up to this version has been told to a tracker, or has been replaced by a newer one.
-    package func hasTold(upTo version: UInt32) -> Bool {
-        items.values.allSatisfy { $0.version > version || !$0.told.isEmpty || $0.record.state == .gone }
+    /// Whether each record up to this version has been announced to a tracker, or has been replaced by a newer one.
+    package func hasAnnounced(upTo version: UInt32) -> Bool {
+        items.values.allSatisfy { $0.version > version || !$0.sentTo.isEmpty || $0.record.state == .gone }
     }
 
-    /// Notes the end of a call. Records that did not arrive are told again.
+    /// Notes the end of a call. Records that did not arrive are announced again.
     package mutating func ended(_ call: Call, isGood: Bool, now: Duration) {
         guard !isGood else { return }
-        for told in call.items {
-            guard var item = items[told.blob], item.version == told.version else { continue }
-            item.told.removeAll { $0 == call.mark }
+        for sent in call.items {
+            guard var item = items[sent.blob], item.version == sent.version else { continue }
+            item.sentTo.removeAll { $0 == call.mark }
             item.due = min(item.due, now + limits.retry * Double.random(in: 0.5..<1.5, using: &random))
-            items[told.blob] = item
+            items[sent.blob] = item
         }
     }
 
@@ -243,7 +243,7 @@ package struct Announcements: Sendable {
         nodes = max(1, index.liveCount)
         var calls: [Call] = []
         for blob in blobs.prefix(limits.itemsPerCall) {
-            let trackers = index.trackers(of: blob, without: own, isTold: false)
+            let trackers = index.trackers(of: blob, without: own, forAnnouncement: false)
             guard !trackers.isEmpty else { continue }
             let first = Int(Rendezvous.score(Rendezvous.hash(of: own), Rendezvous.trackerKey(blob)) >> 32)
             let asked = nodes <= limits.crowd ? trackers : [trackers[(first + turn) % trackers.count]]
@@ -255,7 +255,7 @@ package struct Announcements: Sendable {
                 calls[at].sought.append(blob)
                 guard let item = items[blob] else { continue }
                 calls[at].items.append(Item(blob: blob, version: item.version, record: item.record))
-                if !item.told.contains(tracker.mark) { items[blob]?.told.append(tracker.mark) }
+                if !item.sentTo.contains(tracker.mark) { items[blob]?.sentTo.append(tracker.mark) }
                 items[blob]?.asked = now
             }
         }
@@ -265,14 +265,14 @@ package struct Announcements: Sendable {
     /// Returns the questions of this node, as a tracker, to the other trackers after it was asked about these blobs. So
     /// all trackers name the same nodes.
     package mutating func exchange(_ blobs: [WireID], _ index: ContentIndex, now: Duration) -> [Call] {
-        // In a small cluster every mount is told to all trackers at once.
+        // In a small cluster every mount is announced to all trackers at once.
         guard index.liveCount > limits.crowd else { return [] }
         var calls: [Call] = []
         for blob in blobs.prefix(limits.itemsPerCall) {
             if let last = exchanged[blob], now - last < limits.exchange { continue }
             guard index.trackers(of: blob).contains(own) else { continue }
             exchanged[blob] = now
-            for tracker in index.trackers(of: blob, without: own, isTold: false) {
+            for tracker in index.trackers(of: blob, without: own, forAnnouncement: false) {
                 let at = calls.firstIndex { $0.mark == tracker.mark } ?? calls.count
                 if at == calls.count {
                     calls.append(

@@ -5,12 +5,12 @@ struct BlobRecords: Sendable {
         let node: UInt32
         /// The node's own count of its records; 0 for a hint.
         var version: UInt32
-        /// The time when the record was last told or named, in seconds.
+        /// The time when the record was last announced or named, in seconds.
         var heard: UInt32
         var state: ContentRecord.State
         var bucketCount: UInt8
         /// Whether the record came from the node itself. Otherwise a tracker named it, and it is a hint.
-        var isTold: Bool
+        var isAnnounced: Bool
         var low: UInt64
         var high: UInt64
 
@@ -19,7 +19,7 @@ struct BlobRecords: Sendable {
             self.node = node
             self.version = version ?? 0
             self.heard = heard
-            isTold = version != nil
+            isAnnounced = version != nil
             state = record.state
             bucketCount = UInt8(record.coverage.bucketCount)
             low = record.coverage.low
@@ -33,7 +33,7 @@ struct BlobRecords: Sendable {
         /// This entry combined with a tracker's hint. A hint may add to what the node said itself, but removes nothing
         /// of it.
         func informed(by hint: Entry) -> Entry {
-            guard isTold else { return hint }
+            guard isAnnounced else { return hint }
             guard state != .gone, hint.record.fraction > record.fraction else { return self }
             var entry = self
             (entry.state, entry.bucketCount, entry.low, entry.high) = (
@@ -105,7 +105,7 @@ struct BlobRecords: Sendable {
         var hasChanged = false
         var at = 0
         func keep(_ entry: Entry) {
-            if entry.isTold || entry.heard >= oldest {
+            if entry.isAnnounced || entry.heard >= oldest {
                 merged.append(entry)
             } else {
                 note(entry, -1)

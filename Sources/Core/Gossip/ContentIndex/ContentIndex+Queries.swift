@@ -26,12 +26,12 @@ extension ContentIndex {
             if zone != 0, node.zone == zone { near.add(candidate) } else { far.add(candidate) }
         }
 
-        var told: [UInt32] = []
+        var listed: [UInt32] = []
         for fact in table.exact {
             guard let isResident = fact.window[chunk] else { continue }
             let age = now - fact.learned
             guard age <= (isResident ? limits.presentFor : limits.absentFor) else { continue }
-            told.append(fact.node)
+            listed.append(fact.node)
             offer(fact.node, isResident ? 1 : 0)
         }
         // The search starts at a place that depends on the asker. So the askers look at different nodes, and none has
@@ -40,7 +40,7 @@ extension ContentIndex {
         let start = count == 0 ? 0 : Int((salt ^ UInt64(chunk >> 4)) % UInt64(count))
         for offset in 0..<count where !near.isFull {
             let entry = table.entries[start + offset < count ? start + offset : start + offset - count]
-            guard entry.state == .complete || entry.state == .partial, !told.contains(entry.node) else { continue }
+            guard entry.state == .complete || entry.state == .partial, !listed.contains(entry.node) else { continue }
             offer(entry.node, entry.record.probability(ofChunk: chunk, of: chunkCount))
         }
         return near.suppliers(isSameZone: true) + far.suppliers(isSameZone: false)

@@ -17,21 +17,21 @@ extension ContentIndex {
     /// A node that other nodes tell about their content of a blob.
     struct Tracker: Equatable, Sendable {
         let name: NodeName
-        /// A mark that changes when the node restarts, since it has then forgotten what it was told.
+        /// A mark that changes when the node restarts, since it has then forgotten what it had received.
         let mark: UInt64
     }
 
-    /// In a cluster of up to this many nodes, every node is told everything. It costs little, and `chunkctl` can show
+    /// In a cluster of up to this many nodes, every node receives every record. It costs little, and `chunkctl` can show
     /// all of it on every node.
     static let smallCluster = 16
 
     /// The nodes to ask for others that are interested in a blob: the best of all live nodes, best first.
     package func trackers(of blob: WireID) -> [NodeName] { best(Rendezvous.trackerCount, for: blob).map(\.name) }
 
-    /// The trackers of a blob except `own`, best first. `isTold`: returns the nodes to tell, which may be more than the
+    /// The trackers of a blob except `own`, best first. `forAnnouncement`: its recipients, which may be more than the
     /// nodes to ask.
-    func trackers(of blob: WireID, without own: NodeName, isTold: Bool) -> [Tracker] {
-        let count = isTold && liveCount <= Self.smallCluster ? Self.smallCluster : Rendezvous.trackerCount
+    func trackers(of blob: WireID, without own: NodeName, forAnnouncement: Bool) -> [Tracker] {
+        let count = forAnnouncement && liveCount <= Self.smallCluster ? Self.smallCluster : Rendezvous.trackerCount
         return best(count, for: blob).filter { $0.name != own }.map {
             Tracker(name: $0.name, mark: SplitMix64.mix($0.hash ^ SplitMix64.mix($0.boot)))
         }
@@ -68,7 +68,7 @@ extension ContentIndex {
         guard let table = blobs[blob] else { return (0, []) }
         let own = nodes.number(of: asker)
         func isNamed(_ entry: BlobRecords.Entry) -> Bool {
-            entry.state != .gone && entry.node != own && (entry.isTold || !toTracker)
+            entry.state != .gone && entry.node != own && (entry.isAnnounced || !toTracker)
                 && nodes.liveHashes[Int(entry.node)] != 0
         }
         let entries = table.entries

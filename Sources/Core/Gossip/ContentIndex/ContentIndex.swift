@@ -1,7 +1,7 @@
 import ChunkCore
 
 /// The content of other nodes, for the blobs that this node uses or tracks. It has one small record per node and blob,
-/// which the node itself told or a tracker named, and exact residency from replies.
+/// which the node itself announced or a tracker named, and exact residency from replies.
 ///
 /// All of it is advice: a wrong record only costs a request to a peer that lacks the chunk. A value without clock or
 /// I/O. Use it from one thread at a time. Names of nodes and blobs are kept once; a record takes 32 bytes
@@ -13,10 +13,10 @@ package struct ContentIndex: Sendable {
         package var nodes = 16_384
         /// Maximum number of records that came from the nodes themselves: 524,288 × 32 bytes × 5/4 for growth = 21 MB.
         /// Each node tells its records to 3 trackers, so a tracker has about 3 times as many as a node has blobs.
-        package var told = 524_288
+        package var announced = 524_288
         /// Maximum number of records that came from one node itself, so that no node fills the index. Its oldest
-        /// records make room for newer ones. In a small cluster, every node is told all that another announces.
-        package var toldPerNode = 16_384
+        /// records make room for newer ones. In a small cluster, every node receives all that another announces.
+        package var announcedPerNode = 16_384
         /// Maximum number of records that trackers named, in total and per blob: 262,144 × 32 bytes × 5/4 = 10 MB.
         package var heard = 262_144
         package var heardPerBlob = 4_096
@@ -29,7 +29,7 @@ package struct ContentIndex: Sendable {
         package var absentFor = Duration.seconds(2)
         /// How long the records of a dead node are kept, in case it comes back.
         package var remembered = Duration.seconds(600)
-        /// Time after which a record that was not told again is dropped: a little more than two rounds of
+        /// Time after which a record that was not announced again is dropped: a little more than two rounds of
         /// `Announcements.Limits.renewal`, and stretched like it.
         package var believed = Duration.seconds(5 * 3600)
         /// Time after which a node no longer counts as interested, if trackers named other nodes but not this one.
@@ -77,7 +77,7 @@ package struct ContentIndex: Sendable {
     var nodes = NodeTable()
     var blobs: [WireID: BlobRecords] = [:]
     /// Number of records that came from the nodes themselves, and of records that trackers named.
-    package private(set) var toldCount = 0
+    package private(set) var announcedCount = 0
     package private(set) var heardCount = 0
     /// Number of records refused for lack of room since the start.
     package private(set) var refusedCount = 0
@@ -127,10 +127,10 @@ package struct ContentIndex: Sendable {
         guard case let old = nodes[number].boot, boot != old else { return }
         nodes[number].previousBoot = old
         nodes[number].boot = boot
-        guard nodes[number].told > 0 else { return }
+        guard nodes[number].announced > 0 else { return }
         let name: NodeName = nodes[number].name
         beforeRestart = beforeRestart.suffix(Self.maxRestarts - 1) + [(name, records(of: name))]
-        drop { $0.node == number && $0.isTold }
+        drop { $0.node == number && $0.isAnnounced }
     }
 
     /// The records that a node had before it restarted. It probably still has that content, and will tell it again.
@@ -149,7 +149,7 @@ package struct ContentIndex: Sendable {
     /// Number of live nodes.
     package var liveCount: Int { nodes.liveCount }
     package var blobCount: Int { blobs.count }
-    package var recordCount: Int { toldCount + heardCount }
+    package var recordCount: Int { announcedCount + heardCount }
 
     // MARK: - Records
 
@@ -174,18 +174,18 @@ package struct ContentIndex: Sendable {
         }
         guard boot == nodes[number].boot || boot != nodes[number].previousBoot else { return .stale }
         begin(number, boot: boot)
-        if let known = blobs[blob]?[number], known.isTold {
-            // The node told this record again, so it is still valid.
+        if let known = blobs[blob]?[number], known.isAnnounced {
+            // The node announced this record again, so it is still valid.
             if version == known.version { blobs[blob]?.renew(number, heard: Self.seconds(now)) }
             guard version > known.version else { return .stale }
         } else {
             // A record that says "gone" adds nothing if no record of this node and blob is known.
             if record.state == .gone, blobs[blob]?[number] == nil { return .stale }
-            guard toldCount < limits.told else {
+            guard announcedCount < limits.announced else {
                 refusedCount += 1
                 return .full
             }
-            if nodes[number].told >= limits.toldPerNode { dropOldest(of: number) }
+            if nodes[number].announced >= limits.announcedPerNode { dropOldest(of: number) }
         }
         let entry = BlobRecords.Entry(node: number, version: version, heard: Self.seconds(now), record)
         if let old = blobs[blob, default: BlobRecords()].put(entry) { note(old, -1) }
@@ -206,7 +206,7 @@ package struct ContentIndex: Sendable {
         hints.sort { $0.node < $1.node }
         // The table is taken out of the dictionary, since otherwise all of it would be copied.
         var table = blobs.removeValue(forKey: blob) ?? BlobRecords()
-        let heard = table.entries.count { !$0.isTold }
+        let heard = table.entries.count { !$0.isAnnounced }
         let room = min(limits.heardPerBlob - heard, limits.heard - heardCount)
         if heardCount >= limits.heard { refusedCount += 1 }
         var changes: [(BlobRecords.Entry, Int)] = []
@@ -221,7 +221,7 @@ package struct ContentIndex: Sendable {
     /// or has removed it.
     package mutating func forgetHeard(_ blob: WireID) {
         guard var table = blobs.removeValue(forKey: blob) else { return }
-        for entry in table.remove(where: { !$0.isTold }) { note(entry, -1) }
+        for entry in table.remove(where: { !$0.isAnnounced }) { note(entry, -1) }
         if !table.isEmpty { blobs[blob] = table }
     }
 
@@ -230,7 +230,7 @@ package struct ContentIndex: Sendable {
     package mutating func forget(_ blob: WireID, of own: NodeName) {
         guard var table = blobs.removeValue(forKey: blob) else { return }
         let number: UInt32? = nodes.number(of: own)
-        for entry in table.remove(where: { !$0.isTold || $0.node == number }) { note(entry, -1) }
+        for entry in table.remove(where: { !$0.isAnnounced || $0.node == number }) { note(entry, -1) }
         if !table.isEmpty { blobs[blob] = table }
     }
 
@@ -249,7 +249,7 @@ package struct ContentIndex: Sendable {
     private static func seconds(_ time: Duration) -> UInt32 { UInt32(clamping: Int64(time / .seconds(1))) }
 
     private mutating func note(_ entry: BlobRecords.Entry, _ change: Int) {
-        if entry.isTold { toldCount += change } else { heardCount += change }
+        if entry.isAnnounced { announcedCount += change } else { heardCount += change }
         nodes.note(entry, change)
     }
 
@@ -258,10 +258,10 @@ package struct ContentIndex: Sendable {
     /// Drops the oldest quarter of a node's records when the node is at its limit, so that its newest images stay
     /// known.
     private mutating func dropOldest(of number: UInt32) {
-        var versions = blobs.values.compactMap { $0[number] }.filter(\.isTold).map(\.version)
+        var versions = blobs.values.compactMap { $0[number] }.filter(\.isAnnounced).map(\.version)
         versions.sort()
         guard let limit = versions.dropFirst(max(1, versions.count / 4)).first else { return }
-        drop { $0.node == number && $0.isTold && $0.version < limit }
+        drop { $0.node == number && $0.isAnnounced && $0.version < limit }
     }
 
     /// Drops the records for which `isDropped` is true.
@@ -285,7 +285,7 @@ package struct ContentIndex: Sendable {
     }
 
     /// Drops old entries: records of nodes that died long ago, "gone" records, exact residency, and records that were
-    /// not told again. The records of `own` are kept without being told again. Call it about once per minute.
+    /// not announced again. The records of `own` are kept without being announced again. Call it about once per minute.
     package mutating func sweep(now: Duration, keeping own: NodeName? = nil) {
         let kept = own.flatMap { nodes.number(of: $0) }
         let seconds = Self.seconds(now)

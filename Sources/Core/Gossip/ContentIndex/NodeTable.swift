@@ -23,7 +23,7 @@ struct NodeTable: Sendable {
         /// The boot in the node's member record, which may lag.
         var memberBoot: UInt64 = 0
         /// Number of records that came from the node itself.
-        var told = 0
+        var announced = 0
         var tally = ContentIndex.Tally()
         var isLive: Bool { standing == .live }
     }
@@ -88,7 +88,7 @@ struct NodeTable: Sendable {
     /// Updates a node's counts for an entry that is added (1) or removed (-1).
     mutating func note(_ entry: BlobRecords.Entry, _ change: Int) {
         let at = Int(entry.node)
-        if entry.isTold { nodes[at]?.told += change }
+        if entry.isAnnounced { nodes[at]?.announced += change }
         switch entry.state {
         case .registered: nodes[at]?.tally.registered += change
         case .partial: nodes[at]?.tally.partial += change

@@ -112,8 +112,9 @@ extension FileList {
         let excluding: FileSelection = try FileSelection(exclude: selection.exclude)
         try selection.check(files.map(\.path) + names + names.map { $0 + "/" })
         let kept: [Archive] = zip(archives, names).compactMap { archive, name in
-            let forms: [String] = [name, name + "/"]
-            return forms.contains(where: selection.matches) && forms.allSatisfy(excluding.matches) ? archive : nil
+            let spellings: [String] = [name, name + "/"]
+            return spellings.contains(where: selection.matches) && spellings.allSatisfy(excluding.matches)
+                ? archive : nil
         }
         let annotations: [String: String] = [
             ModelAnnotations.selectedFrom: published.description, ModelAnnotations.access: access.hex,

@@ -77,7 +77,7 @@ final class ImageMounts: Sendable {
         // `withBootstrap` reports the error.
         if let input = try? FileDigests.Input(file) { try results?.requireHashed([input], of: image.digest) }
         let open = image.blobs.map(blobs.open)
-        if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(settle) }
+        if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(syncAndProve) }
         let known: FileDigests = results?.digests ?? FileDigests()
         if image.isSpread {
             let spreadFile = SpreadFile(image: image, form: engine.spreadForm, records: store.records)
@@ -133,7 +133,7 @@ final class ImageMounts: Sendable {
 
     /// A model that was downloaded just now can be read directly only after its sync and its proof. That of a file reads
     /// no data, so it need not wait for `LayerProofs`.
-    private func settle(_ open: OpenBlob) {
+    private func syncAndProve(_ open: OpenBlob) {
         syncer.sync(open)
         guard open.blob.file != nil, open.blob.isAttested, open.blob.isComplete else { return }
         let isProven: Bool? = tolerating("cannot verify a model's file") { try store.layers.prove(open.blob) }

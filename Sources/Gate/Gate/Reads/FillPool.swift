@@ -106,7 +106,7 @@ final class FillPool: Sendable {
         var free: Slice<UnsafeMutableRawBufferPointer> = buffer[...]
         for fill in fills {
             switch load(fill, into: UnsafeMutableRawBufferPointer(rebasing: free.prefix(fill.length))) {
-            case .settled(let verdict): fill.answer(verdict)
+            case .done(let verdict): fill.answer(verdict)
             case .copied(let open, let chunk):
                 loaded.append((fill, open, chunk))
                 free = free.dropFirst(fill.length)
@@ -119,22 +119,22 @@ final class FillPool: Sendable {
     }
 
     private enum Loaded {
-        case settled(Verdict)
+        case done(Verdict)
         case copied(OpenBlob, BatchHasher.Chunk)
     }
 
     private func load(_ fill: Fill, into room: UnsafeMutableRawBufferPointer) -> Loaded {
         guard let open = blobs[fill.at], let offset = fill.session.slot(fill.slot, length: fill.length) else {
-            return .settled((.unknown, 0))
+            return .done((.unknown, 0))
         }
-        if resolveIfResident(fill, open) { return .settled((.resident, 0)) }
+        if resolveIfResident(fill, open) { return .done((.resident, 0)) }
         do throws(SystemError) {
             let count: Int = try fill.session.arena.readAll(into: room, at: offset)
-            guard count == fill.length else { return .settled((.unknown, 0)) }
-        } catch { return .settled((.unknown, error.errno)) }
+            guard count == fill.length else { return .done((.unknown, 0)) }
+        } catch { return .done((.unknown, error.errno)) }
         do throws(StoreError) {
             return .copied(open, (UnsafeRawBufferPointer(room), try open.blob.entry(Int(fill.at.chunk))))
-        } catch { return .settled(writeFailed(open, fill.at, error)) }
+        } catch { return .done(writeFailed(open, fill.at, error)) }
     }
 
     private func resolveIfResident(_ fill: Fill, _ open: OpenBlob) -> Bool {

@@ -74,7 +74,7 @@ final class Shard: Sendable {
     // MARK: Readers
 
     /// Answers a reader or parks it. `since` is nil for one that comes now.
-    func settle(
+    func decide(
         _ access: consuming PendingAccess, _ identity: FileIdentity, _ range: Range<UInt64>, since: Monotonic?,
         pid: Int32
     ) {

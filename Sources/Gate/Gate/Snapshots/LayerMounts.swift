@@ -56,8 +56,8 @@ final class LayerMounts: Sendable {
     /// law 27). That works on every engine and kernel, whereas EROFS's `directio` can crash some kernels, and no safe
     /// test tells which.
     func dropCopies() {
-        let settled: Monotonic = .now.subtracting(milliseconds: Self.firstStartMilliseconds)
-        let blobs: [Blob] = mounted.withLock { $0.values.filter { $0.since < settled }.flatMap(\.image.blobs) }
+        let cutoff: Monotonic = .now.subtracting(milliseconds: Self.firstStartMilliseconds)
+        let blobs: [Blob] = mounted.withLock { $0.values.filter { $0.since < cutoff }.flatMap(\.image.blobs) }
         for blob in blobs where blob.isFullyCached { blob.data.dropCache() }
     }
 

@@ -176,7 +176,7 @@ final class GateCore: Sendable {
     /// Time that `stopReading` waits for a loop. A batch of events takes less than a millisecond.
     private static let stopMilliseconds = 1000
 
-    /// Makes every loop settle or record all reads that it has taken, and take no more: the next working process takes
+    /// Makes every loop answer or record all reads that it has taken, and take no more: the next working process takes
     /// them over. Call right before this process ends.
     func stopReading() {
         let end = Monotonic.now.adding(milliseconds: Self.stopMilliseconds)

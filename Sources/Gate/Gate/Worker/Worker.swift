@@ -57,7 +57,7 @@ enum Worker {
         // Every part has its own descriptors by now. Copies here would keep removed blobs on the disk.
         (kept, context.kept) = ([:], [:])
         try supervisor.sayReady()
-        if isTakeover { try settle(core, journal, reserved) }
+        if isTakeover { try recoverReads(core, journal, reserved) }
         try core.start(isFresh: fresh, listener: listener, allowed: Set([0] + (agent.map { [$0.uid] } ?? [])))
         // Mounts of device files are only revived by now.
         if fresh && !isRecovered { try supervisor.drop(KeptName.recovering) }
@@ -68,9 +68,11 @@ enum Worker {
         return try withExtendedLifetime(lock) { try waitForEnd(core, signals, supervisor) }
     }
 
-    /// Settles the events of an earlier worker. Events that the supervisor has denied meanwhile are not pending any
+    /// Recovers the events of an earlier worker. Events that the supervisor has denied meanwhile are not pending any
     /// more.
-    private static func settle(_ core: GateCore, _ journal: AccessJournal, _ reserved: [Int32]) throws(SystemError) {
+    private static func recoverReads(_ core: GateCore, _ journal: AccessJournal, _ reserved: [Int32])
+        throws(SystemError)
+    {
         let leftovers = try JournalLeftovers(journal, hasRequests: !core.engine.needsMarks)
         for loop in core.engine.loops { loop.takeOver(leftovers) }
         if case let count = core.counters[.staleDenied], count > 0 {

@@ -137,7 +137,7 @@ package final class Group: Sendable {
             switch errno {
             case EINTR: continue
             case ENOENT: return false
-            // Any other error would leave a reader blocked for ever. It is a bug, and a restart of this process settles
+            // Any other error would leave a reader blocked for ever. It is a bug, and a restart of this process answers
             // the event.
             case let code: fatalError("fanotify response for \(descriptor): errno \(code)")
             }

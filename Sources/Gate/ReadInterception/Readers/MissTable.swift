@@ -3,7 +3,7 @@ import LinuxSystem
 
 /// A reader that waits for one or more chunks.
 package final class Waiter {
-    /// Taken once, under the table's lock, when the waiter is settled.
+    /// Taken once, under the table's lock, when the waiter is removed.
     private var access: PendingAccess?
     fileprivate let blob: UInt32
     /// All chunks that its access covers, resident by now or not.
@@ -14,7 +14,7 @@ package final class Waiter {
     fileprivate let isRepeat: Bool
     /// Chunks not resident yet.
     fileprivate var remaining: Int
-    fileprivate var settled = false
+    fileprivate var isRemoved = false
     /// The time when it was parked first.
     package let since: Monotonic
     /// The process that reads; 0 when it is not known.
@@ -108,9 +108,9 @@ package struct MissTable {
     package mutating func resolved(_ chunk: Address) -> [Waiter] {
         failures.arrived(blob: chunk.blob)
         var ready: [Waiter] = []
-        for waiter in remove(chunk) where !waiter.settled {
+        for waiter in remove(chunk) where !waiter.isRemoved {
             waiter.remaining -= 1
-            if waiter.remaining == 0 { ready.append(settle(waiter)) }
+            if waiter.remaining == 0 { ready.append(markRemoved(waiter)) }
         }
         return ready
     }
@@ -118,7 +118,7 @@ package struct MissTable {
     /// Notes that a chunk cannot be had. Returns its readers, to be denied.
     package mutating func failed(_ chunk: Address, now: Monotonic = .now) -> [Waiter] {
         var denied: [Waiter] = []
-        for waiter in remove(chunk) where !waiter.settled {
+        for waiter in remove(chunk) where !waiter.isRemoved {
             // A quick failure costs the rest of the read little time, and the second request of the kernel may succeed.
             if now.milliseconds(since: waiter.since) >= FailedReads.memoryMilliseconds {
                 let first = UInt32(waiter.chunks.lowerBound)
@@ -126,7 +126,7 @@ package struct MissTable {
                     chunk, first: first, bytes: waiter.bytes, isRepeat: waiter.isRepeat, pid: waiter.pid,
                     since: waiter.since, now: now)
             }
-            denied.append(settle(waiter))
+            denied.append(markRemoved(waiter))
         }
         return denied
     }
@@ -142,9 +142,9 @@ package struct MissTable {
                 failures.failed(
                     chunk, bytes: waiter.bytes, isRepeat: waiter.isRepeat, pid: waiter.pid, since: waiter.since,
                     now: now)
-                if !waiter.settled { denied.append(settle(waiter)) }
+                if !waiter.isRemoved { denied.append(markRemoved(waiter)) }
             }
-            let left = waiters.filter { !$0.settled }
+            let left = waiters.filter { !$0.isRemoved }
             guard left.count != waiters.count else { continue }
             waits -= waiters.count - left.count
             waiting[chunk] = left.isEmpty ? nil : left
@@ -154,7 +154,7 @@ package struct MissTable {
 
     /// The threads that have waited since before `cutoff`, and may need an answer to exit.
     package func killableThreads(parkedBefore cutoff: Monotonic) -> Set<Int32> {
-        Set(waiting.values.joined().lazy.filter { !$0.settled && $0.since < cutoff }.map(\.killableThread))
+        Set(waiting.values.joined().lazy.filter { !$0.isRemoved && $0.since < cutoff }.map(\.killableThread))
             .subtracting([0])
     }
 
@@ -162,8 +162,8 @@ package struct MissTable {
     /// keep their own time.
     package mutating func abandoned(by threads: Set<Int32>) -> [Waiter] {
         var denied: [Waiter] = []
-        for waiter in waiting.values.joined() where !waiter.settled && threads.contains(waiter.killableThread) {
-            denied.append(settle(waiter))
+        for waiter in waiting.values.joined() where !waiter.isRemoved && threads.contains(waiter.killableThread) {
+            denied.append(markRemoved(waiter))
         }
         return denied
     }
@@ -174,14 +174,14 @@ package struct MissTable {
         return waiters
     }
 
-    private mutating func settle(_ waiter: Waiter) -> Waiter {
-        waiter.settled = true
+    private mutating func markRemoved(_ waiter: Waiter) -> Waiter {
+        waiter.isRemoved = true
         let left = readers[waiter.blob, default: 1] - 1
         readers[waiter.blob] = left == 0 ? nil : left
         return waiter
     }
 
-    package func isAwaited(_ chunk: Address) -> Bool { waiting[chunk]?.contains { !$0.settled } ?? false }
+    package func isAwaited(_ chunk: Address) -> Bool { waiting[chunk]?.contains { !$0.isRemoved } ?? false }
 
     /// All chunks that readers wait for, in address order.
     package var outstanding: [Address] {
@@ -190,11 +190,11 @@ package struct MissTable {
 
     /// The waiting readers, each with its chunk and the time since which it waits.
     package var list: [(pid: Int32, at: Address, since: Monotonic)] {
-        waiting.flatMap { at, waiters in waiters.filter { !$0.settled }.map { ($0.pid, at, $0.since) } }
+        waiting.flatMap { at, waiters in waiters.filter { !$0.isRemoved }.map { ($0.pid, at, $0.since) } }
     }
 
     /// The number of waiting readers, and the time when the first of them was parked.
     package var blocked: (count: Int, oldest: Monotonic?) {
-        (readers.values.reduce(0, +), waiting.values.joined().filter { !$0.settled }.map(\.since).min())
+        (readers.values.reduce(0, +), waiting.values.joined().filter { !$0.isRemoved }.map(\.since).min())
     }
 }

@@ -47,12 +47,12 @@ package struct PendingAccess: ~Copyable, Sendable {
     var killableThread: Int32 { answers.killableThread(of: number) }
 
     /// Lets the reader go on. Call only after the bytes were verified and written.
-    package consuming func allow() { settle(.allow) }
+    package consuming func allow() { answer(with: .allow) }
 
     /// Gives the reader an error.
-    package consuming func deny(_ refusal: ReadRefusal) { settle(.deny(refusal)) }
+    package consuming func deny(_ refusal: ReadRefusal) { answer(with: .deny(refusal)) }
 
-    private consuming func settle(_ verdict: ReadVerdict) {
+    private consuming func answer(with verdict: ReadVerdict) {
         self.verdict = verdict
     }
 

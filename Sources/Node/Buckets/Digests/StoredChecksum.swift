@@ -17,13 +17,13 @@ struct StoredChecksum: Codable, Equatable, Sendable {
     /// Nil if the store has none, or does not say how it was computed.
     static func of(_ object: BucketObject, _ session: BucketSession) async throws(RegistryError) -> StoredChecksum? {
         do throws(RegistryError) {
-            let head: ResponseHead = try await session.describe(object)
+            let head: ResponseHead = try await session.headers(of: object)
             guard ObjectVersion(head) == object.version, let (found, count) = stated(in: head) else { return nil }
             guard let count else { return found }
             guard (1...maxParts).contains(count) else { return nil }
             let heads: [ResponseHead] = try await Array(1...count).concurrentMap(width: 16) {
                 part throws(RegistryError) in
-                try await session.describe(object, part: part)
+                try await session.headers(of: object, part: part)
             }
             var checksum: StoredChecksum = found
             checksum.parts = heads.map { ObjectVersion($0) == object.version ? $0.contentLength ?? 0 : 0 }

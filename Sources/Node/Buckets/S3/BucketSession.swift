@@ -87,7 +87,7 @@ struct BucketSession: Sendable {
     }
 
     /// The header fields of an object or of one of its parts, with their checksums.
-    func describe(_ object: BucketObject, part: Int? = nil) async throws(RegistryError) -> ResponseHead {
+    func headers(of object: BucketObject, part: Int? = nil) async throws(RegistryError) -> ResponseHead {
         let query: RequestSigner.Fields = part.map { [("partNumber", "\($0)")] } ?? []
         return try await perform(.head, key: object.key, query: query, headers: [("x-amz-checksum-mode", "ENABLED")]) {
             call throws(RegistryError) in try await client.document(call, limit: 0).head

@@ -51,7 +51,7 @@ final class PullEvents: Sendable {
         await withDiscardingTaskGroup { tasks in
             tasks.addTask { await self.follow(into: arrivals) }
             for await pull in pulls {
-                tasks.addTask { await self.describe(pull, locate) }
+                tasks.addTask { await self.report(pull, locate) }
             }
         }
         await agents.shutDown()
@@ -85,7 +85,7 @@ final class PullEvents: Sendable {
         }
     }
 
-    private func describe(_ pull: KubeletPull, _ locate: Locate) async {
+    private func report(_ pull: KubeletPull, _ locate: Locate) async {
         let arrival = ContinuousClock.now
         var summary: PullSummary
         do throws(Outcome) { summary = try await ask(about: pull, since: arrival, locate) } catch {

@@ -11,14 +11,14 @@ final class Trackers: MountHandler {
     /// Time limit of calls to trackers that no mount waits for.
     static let announceTimeout = Duration.seconds(2)
 
-    /// Limit of the time for which a direct query waits for this node to take over its stored images.
+    /// Limit of the time for which a direct query waits for this node to restore its stored images.
     static let restoreTimeout: Duration = .seconds(3)
     /// Limit of direct queries that wait. They must leave room for lookups among the server's 128 mount requests.
     private static let maxWaitingQueries: Int = 32
 
     /// Updates this node's records of these blobs.
     let refresh: Mutex<@Sendable ([WireID]) -> Void> = Mutex({ _ in })
-    /// What is still being taken over, so that this node's records are incomplete.
+    /// What is still being restored, so that this node's records are incomplete.
     let restoring: Mutex<Set<ClusterNode.StoredContent>> = Mutex([])
     var isRestoring: Bool { restoring.withLock { !$0.isEmpty } }
     /// Number of direct queries that wait for that.
@@ -102,7 +102,7 @@ final class Trackers: MountHandler {
         }
     }
 
-    /// A node that holds the query but answers a probe is taking over its images, and is waited for once. One that
+    /// A node that holds the query but answers a probe is restoring its images, and is waited for once. One that
     /// answers neither is given up after `silence`.
     private func query(newcomer node: NodeName, about ids: [WireID], silence: Duration) async {
         guard let endpoint: PeerEndpoint = view.endpoint(of: node) else { return }
@@ -223,7 +223,7 @@ final class Trackers: MountHandler {
         return named.isEmpty ? [] : try? MountMessage(named: named).encoded()
     }
 
-    /// Returns when this node has taken over its stored images, or at `end`.
+    /// Returns when this node has restored its stored images, or at `end`.
     func waitUntilRestored(end: Duration) async {
         while isRestoring, view.now < end, !Task.isCancelled {
             // If it is cancelled, the loop ends.

@@ -96,7 +96,7 @@ package final class MetadataSharing: Sendable {
     }
 
     /// Notes whether a document is here now, and answers the peers that wait for it.
-    package func settle(
+    package func resolve(
         _ document: MetadataDocument, of manifest: Digest, isHere: Bool, validFor lifetime: Duration? = nil
     ) {
         changeMetadata(of: manifest) { [now] shared in

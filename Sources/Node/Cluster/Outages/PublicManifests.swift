@@ -90,7 +90,7 @@ package final class PublicManifests: Sendable {
     private func announce(_ record: ManifestRecord) {
         let name: Digest = share(record.reference)
         metadata.keep(name)
-        metadata.settle(.config, of: name, isHere: true)
+        metadata.resolve(.config, of: name, isHere: true)
         let oldest: Digest? = stored.withLock { stored in
             stored[name] = record.time
             guard stored.count > Self.maxRecords, let oldest = stored.min(by: { $0.value < $1.value })?.key else {

@@ -7,7 +7,7 @@ struct ClusterState {
     struct Newcomer {
         let name: NodeName
         let since: Duration
-        /// Whether a lookup has already waited for it to take over its stored images.
+        /// Whether a lookup has already waited for it to restore its stored images.
         var wasAwaited: Bool = false
     }
 

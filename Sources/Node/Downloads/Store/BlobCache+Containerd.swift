@@ -18,7 +18,7 @@ extension BlobCache {
 
     /// Makes containerd's file the copy of a layer that this process has just verified. False if containerd does not
     /// have it yet. It blocks.
-    package func takeOver(_ blob: Descriptor, checksums: [PieceChecksum], from origin: String) -> Bool {
+    package func adopt(_ blob: Descriptor, checksums: [PieceChecksum], from origin: String) -> Bool {
         guard let copy: Copy = containerdsCopy(of: blob) else { return false }
         if stored(blob) == nil || !isKnown(blob.digest, in: origin) {
             // Without the record, the blob is downloaded again before it is served.

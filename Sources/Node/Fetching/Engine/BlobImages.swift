@@ -223,7 +223,7 @@ struct BlobImages {
         let candidates: [BlobDescription] = ([known].compactMap(\.self) + sources.indices).map {
             sources[$0].description
         }
-        guard let found = candidates.first(where: pull.blob.isDescribed) ?? description.flatMap(pull.blob.stream) else {
+        guard let found = candidates.first(where: pull.blob.matches) ?? description.flatMap(pull.blob.stream) else {
             return sources
         }
         let isMounted: Bool = known.map { sources[$0].origin.isMounted } ?? false

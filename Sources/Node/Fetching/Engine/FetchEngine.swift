@@ -29,11 +29,11 @@ import Telemetry
 /// 6. After a failure the scheduler tries again or elsewhere. If it gives up, the readers get an error (`fail`). Either
 ///    way the chunk leaves the scheduler (`noteFinished`).
 ///
-/// Read-ahead, background jobs, repairs and other nodes' requests enter at step 3, with a lower rank than a miss.
+/// Read-ahead, background jobs, repairs and other nodes' requests enter at step 3. The scheduler puts misses first.
 ///
 /// **Invariants.**
-/// - A miss that has reached the scheduler ends in a written chunk or in `fail`, within the scheduler's deadline. A
-///   parked miss has no deadline here; the gate has its own for every reader.
+/// - A miss that has reached the scheduler is answered with a written chunk, or with `fail` at the latest at the
+///   scheduler's deadline. A parked miss has no deadline here; the gate has its own for every reader.
 /// - Handles and residency are valid for one connection to the gate. When that ends, all misses and downloads are
 ///   dropped, and late inputs for it are ignored. The gate sends its misses again on the next connection.
 /// - Every task that waits for a query, a job or a repair is resumed, also when the engine stops.
@@ -409,7 +409,8 @@ package final class FetchEngine {
         perform(.filled(key, status, errno: errno, from: delivery?.source))
     }
 
-    /// Has the gate fail the reads that wait for a chunk.
+    /// Has the gate fail the reads that wait for a chunk. `ETIMEDOUT` fails none: the gate reports the miss again, and
+    /// leaves each reader to its own deadline. That is for an outage, or a hang of the engine that has used up the time.
     private func fail(
         _ key: ChunkKey, _ reason: FetchScheduler.FailureReason, _ refusal: GateProtocol.Refusal = .inputOutput
     ) {

@@ -16,7 +16,7 @@ package struct PulledBlob: Equatable, Sendable {
     }
 
     /// Whether an image's description is of the same bytes.
-    func isDescribed(by description: BlobDescription) -> Bool {
+    func matches(_ description: BlobDescription) -> Bool {
         description.stored.digest == stored.digest && description.stored.size == stored.size
             && compression.map { description.form == .archive($0) } ?? true
     }

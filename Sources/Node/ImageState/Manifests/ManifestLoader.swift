@@ -180,11 +180,11 @@ package struct ManifestLoader: Sendable {
         do {
             let bytes: [UInt8] = try await download(config: part, of: image, origins)
             try await dependencies.store(.config, part.digest, bytes)
-            dependencies.cluster?.metadata.settle(.config, of: image, isHere: true)
+            dependencies.cluster?.metadata.resolve(.config, of: image, isHere: true)
             return bytes
         } catch {
             for document in [MetadataDocument.config, .index] {
-                dependencies.cluster?.metadata.settle(document, of: image, isHere: false)
+                dependencies.cluster?.metadata.resolve(document, of: image, isHere: false)
             }
             throw error
         }

@@ -187,14 +187,14 @@ package final class MetadataExchange: Sendable {
         share(manifest)
         let (name, isOwn): (Digest, Bool) = (key.name(of: manifest.digest), isOwner(key, of: manifest.digest))
         let hasConfig: Bool = !manifest.isModel || FileList.needsConfig(manifest: manifest.bytes)
-        cluster.metadata.settle(.config, of: name, isHere: isOwn && hasConfig)
+        cluster.metadata.resolve(.config, of: name, isHere: isOwn && hasConfig)
         let hasIndex: Bool = await disk.run { [content] in content.existing(.lazy, manifest.digest) != nil }
-        cluster.metadata.settle(.index, of: name, isHere: isOwn && hasIndex)
+        cluster.metadata.resolve(.index, of: name, isHere: isOwn && hasIndex)
     }
 
     // MARK: - Config
 
-    /// The config of a public image from a peer, verified. The caller stores it, or gets it elsewhere, and then settles it.
+    /// The config of a public image from a peer, verified. The caller stores it, or gets it elsewhere, and then resolves it.
     package func config(_ part: Descriptor, of image: Digest, isLastResort: Bool = false) async -> [UInt8]? {
         guard part.size <= OCILimits.maxConfigSize else { return nil }
         await cluster.metadata.seekMetadata(.config, of: image, isFirst: true)
@@ -246,14 +246,14 @@ package final class MetadataExchange: Sendable {
             }
             traces[image] = (document, .now + lifetime)
         }
-        cluster.metadata.settle(.trace, of: image, isHere: true, validFor: lifetime)
+        cluster.metadata.resolve(.trace, of: image, isHere: true, validFor: lifetime)
     }
 
     /// Withdraws what this node knew of an image's trace.
     package func forgetTrace(of manifest: ResolvedManifest) {
         let image: Digest = name(of: manifest)
         traces.withLock { $0[image] = nil }
-        cluster.metadata.settle(.trace, of: image, isHere: false)
+        cluster.metadata.resolve(.trace, of: image, isHere: false)
     }
 
     /// What a peer has recently learned of an image's trace, checked against the image; nil when no peer knows.
@@ -317,7 +317,7 @@ package final class MetadataExchange: Sendable {
         open.key = cluster.images.key(of: manifest.digest) ?? manifest.key
         guard !cluster.metadata.has(.learnedTrace, of: name(of: open)) else { return }
         share(open)
-        cluster.metadata.settle(.learnedTrace, of: name(of: open), isHere: true)
+        cluster.metadata.resolve(.learnedTrace, of: name(of: open), isHere: true)
     }
 
     /// The first learned trace of a peer that matches the image. No peer is waited for.

@@ -35,8 +35,8 @@ package struct SmallFileExchange: SmallFilePeers {
         return nil
     }
 
-    package func settle(_ bundle: SmallFileBundle, isHere: Bool) {
-        metadata.settle(.config, of: bundle.id, isHere: isHere)
+    package func resolve(_ bundle: SmallFileBundle, isHere: Bool) {
+        metadata.resolve(.config, of: bundle.id, isHere: isHere)
     }
 
     package func offer(_ bundle: SmallFileBundle, of image: Digest) async {
@@ -52,7 +52,7 @@ package struct SmallFileExchange: SmallFilePeers {
         else { return true }
         if await blobs(of: bundle, in: images) != nil {
             share(bundle)
-            settle(bundle, isHere: true)
+            resolve(bundle, isHere: true)
         }
         return images.contains { $0.manifest == image }
     }

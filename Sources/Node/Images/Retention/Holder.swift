@@ -273,7 +273,7 @@ final class Holder {
             // An image that may never be opened must displace nothing.
             guard isRefused || entry.isVerified else { continue }
             var image = RetainedImage(entry)
-            images.suppliers.describe(&image, holders: holders)
+            images.suppliers.annotate(&image, holders: holders)
             if !isRefused { listed.append(image) }
             for layer in entry.offer.layers {
                 let id = WireID(layer.id)
@@ -397,7 +397,7 @@ final class Holder {
         for (image, entry) in images.entries where entry.obstacle == nil {
             guard let changedAt = entry.changedAt else { continue }
             let pending: [WireID] = entry.offer.ids.filter(wanted.contains)
-            images.entries[image]?.hasAllCopies = pending.isEmpty && census.status(ofAll: entry.offer.ids).isSettled
+            images.entries[image]?.hasAllCopies = pending.isEmpty && census.status(ofAll: entry.offer.ids).isConverged
             if changedAt + Self.convergenceTime < plannedAt,
                 pending.allSatisfy({ exhaustedAt[$0].map { $0 > changedAt } == true })
             {

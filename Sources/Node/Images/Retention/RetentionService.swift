@@ -330,7 +330,7 @@ extension RetentionProgress {
             reason =
                 [.noIndex, .noSpace, .unavailable, .unauthorized, .unshared].first { obstacles.contains($0) }
                 ?? .noHolders
-        } else if status.isSettled {
+        } else if status.isConverged {
             reason = copies > 0 ? nil : status.reason == .accessDenied ? .unauthorized : .noSpace
         } else if isComplete || obstacles.contains(.noIndex) {
             reason = .copying

@@ -37,8 +37,8 @@ package struct LayerCopies: Sendable {
         for layer in manifest.storedLayers {
             for key in await keys.held(layer.pair) {
                 share(layer.pair, under: key)
-                metadata.settle(.layer, of: key.name, isHere: true)
-                metadata.settle(.signedLayer, of: key.name, isHere: await hasAttestation(layer.pair))
+                metadata.resolve(.layer, of: key.name, isHere: true)
+                metadata.resolve(.signedLayer, of: key.name, isHere: await hasAttestation(layer.pair))
                 held.insert(HeldLayer(key, blob: blobs.first { $0.blob == layer.diffID }))
             }
         }
@@ -65,7 +65,7 @@ package struct LayerCopies: Sendable {
                 "cannot store an attestation", { try await dependencies.store(.attestation, pair.id, attestation) })
                 != nil
         else { return }
-        for key in await keys.held(pair) { metadata.settle(.signedLayer, of: key.name, isHere: true) }
+        for key in await keys.held(pair) { metadata.resolve(.signedLayer, of: key.name, isHere: true) }
     }
 
     private func share(_ pair: LayerPair, under key: LayerKey) {
@@ -113,7 +113,7 @@ package struct LayerCopies: Sendable {
                 tolerating("cannot read a metadata file") { try file.contents(limit: kind.limit) }
             }
         }
-        func describe(_ kind: LazyIndex.Kind, _ mediaType: String) async -> Descriptor? {
+        func descriptor(_ kind: LazyIndex.Kind, _ mediaType: String) async -> Descriptor? {
             guard let bytes = await contents(kind), !bytes.isEmpty else { return nil }
             return await dependencies.disk.run { Descriptor(mediaType, of: bytes) }
         }
@@ -122,11 +122,11 @@ package struct LayerCopies: Sendable {
             await toleratingAbsence(
                 "cannot open a layer's tar metadata", { try await dependencies.gate.layerHeaders(pair.content) })
                 != nil,
-            let headers = await describe(.headers, LazyIndex.headersType)
+            let headers = await descriptor(.headers, LazyIndex.headersType)
         else { return nil }
         var document = LayerDocument(
-            headers: headers, chunks: await describe(.chunks, MediaTypes.chunkIndex),
-            checkpoints: await describe(.checkpoints, GzipCheckpoints.mediaType))
+            headers: headers, chunks: await descriptor(.chunks, MediaTypes.chunkIndex),
+            checkpoints: await descriptor(.checkpoints, GzipCheckpoints.mediaType))
         if let bytes = await contents(.attestation), let attestation = LayerAttestation(decoding: bytes),
             attestation.headers == headers.digest, attestation.index == document.chunks?.digest
         {

@@ -90,7 +90,7 @@ package struct LayerKeys: Sendable {
                 try await dependencies.store(.keys, image, try OCIJSON.encode(document))
             }
         }
-        cluster.metadata.settle(.layerKeys, of: image, isHere: !keys.isEmpty)
+        cluster.metadata.resolve(.layerKeys, of: image, isHere: !keys.isEmpty)
         return keys
     }
 

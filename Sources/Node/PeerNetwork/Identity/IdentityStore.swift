@@ -12,11 +12,11 @@ package final class IdentityStore: Sendable {
         var current: PeerIdentity?
         var failure: IdentityError?
         /// The last report of bad files. The message may contain the time; the reason does not.
-        var told: (reason: PeerRefusalReason, signature: IdentityFiles.Signature)?
+        var lastReport: (reason: PeerRefusalReason, signature: IdentityFiles.Signature)?
         /// The files that were read last, whether they were good or not.
         var signature: IdentityFiles.Signature?
         /// Bad files that were seen once.
-        var unsettled: IdentityFiles.Signature?
+        var seenOnce: IdentityFiles.Signature?
         var generation: UInt64 = 0
         var listeners: [@Sendable (PeerIdentity) -> Void] = []
     }
@@ -91,7 +91,7 @@ package final class IdentityStore: Sendable {
                 let listeners = state.withLock { state in
                     state.current = identity
                     state.failure = nil
-                    state.told = nil
+                    state.lastReport = nil
                     state.signature = before
                     state.generation = generation
                     return state.listeners
@@ -100,13 +100,13 @@ package final class IdentityStore: Sendable {
                 for listener in listeners { listener(identity) }
             } catch {
                 let isNews = state.withLock { state in
-                    guard state.current == nil || state.unsettled == before else {
-                        state.unsettled = before
+                    guard state.current == nil || state.seenOnce == before else {
+                        state.seenOnce = before
                         return false
                     }
-                    let isNews = state.told.map { $0 != (error.reason, before) } ?? true
+                    let isNews = state.lastReport.map { $0 != (error.reason, before) } ?? true
                     state.failure = error
-                    state.told = (error.reason, before)
+                    state.lastReport = (error.reason, before)
                     // Time and chown(2) fix these without changing the signature, so every tick tries again.
                     state.signature = [.notYetValid, .unreadableFile].contains(error.reason) ? nil : before
                     return isNews

@@ -102,13 +102,13 @@ package struct HubRelay: Sendable {
             if access.token == nil, let known: HubGrant = client.hub.publicGrants[name(path, at: revision)] {
                 return .granted(known)
             }
-            return try await describe(path, at: revision, isHead: isHead, access)
+            return try await inquire(path, at: revision, isHead: isHead, access)
         }
         let key: String = key(link.ticket, path, at: revision)
         if let known: HubGrant = client.hub.linkedGrants[key] { return .granted(known) }
         do {
             return try await client.hub.renewals.run(key) {
-                let verdict: Verdict = try await describe(path, at: revision, isHead: true, access)
+                let verdict: Verdict = try await inquire(path, at: revision, isHead: true, access)
                 if case .granted(let grant) = verdict { remember(grant, under: link.ticket) }
                 return verdict
             }
@@ -136,7 +136,7 @@ package struct HubRelay: Sendable {
         SHA256.hash(ticket + "\(name(path, at: revision))\0\(credentials.hubToken ?? "")".utf8).hex
     }
 
-    private func describe(
+    private func inquire(
         _ path: String, at revision: String, isHead: Bool, _ access: HubAccess
     ) async throws(RegistryError) -> Verdict {
         let verdict: Verdict = try await HubInquiry(client: client, access: access, path: path, revision: revision).ask(

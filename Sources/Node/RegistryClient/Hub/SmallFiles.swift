@@ -6,9 +6,9 @@ import Synchronization
 
 /// The nodes that may have a model's small files.
 package protocol SmallFilePeers: Sendable {
-    /// The verified contents from a peer; nil if none has them in time. Peers may wait for this node until `settle`.
+    /// The verified contents from a peer; nil if none has them in time. Peers may wait for this node until `resolve`.
     func fetch(_ bundle: SmallFileBundle) async -> [[UInt8]]?
-    func settle(_ bundle: SmallFileBundle, isHere: Bool)
+    func resolve(_ bundle: SmallFileBundle, isHere: Bool)
     /// Serves the bundle from the stored files of an image, for as long as the node has that.
     func offer(_ bundle: SmallFileBundle, of image: Digest) async
 }
@@ -142,7 +142,7 @@ extension RegistryClient {
     ) async throws(RegistryError) -> [[UInt8]] {
         if let contents = bundle.cached { return contents }
         let peers: (any SmallFilePeers)? = hub.peers.withLock { $0 }
-        defer { peers?.settle(bundle, isHere: bundle.cached != nil) }
+        defer { peers?.resolve(bundle, isHere: bundle.cached != nil) }
         let contents: [[UInt8]]
         if let shared = await peers?.fetch(bundle) {
             contents = shared

@@ -51,7 +51,7 @@ package struct HostHealth: Sendable {
     private var circuit = Circuit.closed
     private var failures = 0
     /// The blobs that were asked for since the last success or probe. An open circuit lets each other blob through once,
-    /// since a repository may have lost some forms of a layer and still give another.
+    /// since a repository may have lost some variants of a layer and still give another.
     private var triedBlobs: Set<String> = []
     private static let maxTriedBlobs = 64
     private var isMirror: Bool = false

@@ -12,7 +12,7 @@ final class StateRepair {
     private let files: NodeFiles
     private let log: InstallLog
     /// What the last complete run has left. While it stays so, there is nothing to compare.
-    private var settled: (instance: String, inventory: [InventoryEntry])?
+    private var lastRun: (instance: String, inventory: [InventoryEntry])?
     private(set) var hasFoundLoss: Bool = false
 
     /// Limit of images that a report names.
@@ -58,7 +58,7 @@ final class StateRepair {
         let generations = Generations(paths, witness: witness, of: parts) {
             try files.checkedText($0, limit: Generations.maxBytes)
         }
-        if generations.behind.isEmpty, settled?.instance == runtime.instance, settled?.inventory == entries { return }
+        if generations.behind.isEmpty, lastRun?.instance == runtime.instance, lastRun?.inventory == entries { return }
         if generations.strandsLayers { entries = try await inventory(checksData: true) }
 
         let socket: String = files.local(runtime.address)
@@ -117,7 +117,7 @@ final class StateRepair {
             for text in generations.nextTexts { for path in paths.values { try files.write(path, text) } }
             if let text = generations.nextTexts.last { try files.write(Generations.witness, text) }
         } catch { log.sayOnce("the node's state was not marked as consistent: \(error)") }
-        settled = isCleared ? (runtime.instance, entries) : nil
+        lastRun = isCleared ? (runtime.instance, entries) : nil
     }
 
     /// Whether a writable snapshot goes with its lease. Docker holds a container's by a lease alone.

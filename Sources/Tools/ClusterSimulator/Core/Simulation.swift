@@ -166,14 +166,14 @@ package struct Simulation<Message> {
         let limit = end.nanoseconds
         while let first = heap.firstTime, first <= limit, let (due, entry) = heap.removeFirst() {
             time = due
-            if let occurrence = settle(entry) { return occurrence }
+            if let occurrence = deliver(entry) { return occurrence }
         }
         time = max(time, limit)
         return nil
     }
 
     /// Turns an entry that is due into an occurrence. Returns nil when the entry is void or was postponed.
-    private mutating func settle(_ entry: Entry) -> Occurrence? {
+    private mutating func deliver(_ entry: Entry) -> Occurrence? {
         switch entry {
         case .timer(let token):
             return .timer(token)

@@ -53,7 +53,7 @@ package enum HolderReplacement: String, CaseIterable, Sendable {
             }
             if worker.isMultiple(of: 50) { cluster.run(seconds: 10) }
         }
-        for _ in 0..<360 where !cluster.census.status(ofAll: layers.map(\.id)).isSettled { cluster.run(seconds: 10) }
+        for _ in 0..<360 where !cluster.census.status(ofAll: layers.map(\.id)).isConverged { cluster.run(seconds: 10) }
         cluster.removeWorkers()
         return layers
     }

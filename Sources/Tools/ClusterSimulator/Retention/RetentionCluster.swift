@@ -217,7 +217,7 @@ package struct RetentionCluster {
         var images: [RetainedImage] = []
         for var entry in node.entries.values.sorted(by: { $0.image.lastUsed < $1.image.lastUsed }) {
             let isRefused = node.denied.contains(entry.image.repository)
-            node.suppliers.describe(&entry.image, holders: holders)
+            node.suppliers.annotate(&entry.image, holders: holders)
             if !isRefused { images.append(entry.image) }
             for var layer in entry.layers {
                 layer.lastUsed = entry.image.lastUsed

@@ -51,7 +51,7 @@ actor SharedLayers {
             let targets = Set(records.map(\.target))
             for image in try await containerd.storedImages(where: targets.contains) {
                 let record = Record(name: image.name, target: image.target)
-                if records.contains(record) { try await settle(record, try await requests(for: image)) }
+                if records.contains(record) { try await waitUntilUsable(record, try await requests(for: image)) }
             }
             return nil
         } catch {
@@ -101,7 +101,7 @@ actor SharedLayers {
         return requests
     }
 
-    private func settle(_ record: Record, _ requests: [Request]) async throws {
+    private func waitUntilUsable(_ record: Record, _ requests: [Request]) async throws {
         var pending: [Request] = requests
         while !pending.isEmpty {
             let socket: String = try connection.settings().controlSocket

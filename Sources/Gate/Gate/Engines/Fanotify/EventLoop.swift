@@ -57,7 +57,7 @@ final class EventLoop: ReaderLoop {
 
     private func read(into buffer: UnsafeMutableRawBufferPointer) throws(SystemError) -> [Taken] {
         let count = try group.read(into: buffer)
-        // All events are recorded before the first is settled, so that none is lost if the process dies in between.
+        // All events are recorded before the first is decided, so that none is lost if the process dies in between.
         let now = Monotonic.now
         var batch: [Taken] = []
         Group.forEachEvent(in: UnsafeRawBufferPointer(rebasing: buffer[..<count])) { event in
@@ -93,7 +93,7 @@ final class EventLoop: ReaderLoop {
             counters.add(.selfEvents)
             return access.allow()
         }
-        shard.settle(access, identity, taken.range, since: nil, pid: taken.event.pid)
+        shard.decide(access, identity, taken.range, since: nil, pid: taken.event.pid)
     }
 
     /// Takes over the events that a predecessor has read and not answered. Numbers that it recorded are taken over. All
@@ -107,10 +107,10 @@ final class EventLoop: ReaderLoop {
         for record in own {
             counters.add(.adopted)
             guard record.isIdentified else {
-                settleUnidentified(record)
+                decideUnidentified(record)
                 continue
             }
-            shard.settle(
+            shard.decide(
                 PendingAccess(record.descriptor, of: answers),
                 FileIdentity(device: record.device, inode: record.inode), record.range, since: record.since,
                 pid: record.pid)
@@ -118,7 +118,7 @@ final class EventLoop: ReaderLoop {
     }
 
     /// The event is for one of the group's marked files, so the reader may continue once all of them have its range.
-    private func settleUnidentified(_ record: AccessJournal.Record) {
+    private func decideUnidentified(_ record: AccessJournal.Record) {
         let access = PendingAccess(record.descriptor, of: answers)
         let inodes: [UInt64]? = tolerating("cannot list the marks of a group") { try group.markedInodes() }
         // An empty list could mean that the kernel has changed its format.
@@ -134,7 +134,7 @@ final class EventLoop: ReaderLoop {
         let joint = JointAccess(access, count: lacking.count) { marked.allSatisfy(hasRange) }
         for (number, open) in lacking.enumerated() {
             // Without the reader's pid, since a timeout of another image must not count against it.
-            shard.settle(PendingAccess(Int32(number), of: joint), open.blob.inode, record.range, since: nil, pid: 0)
+            shard.decide(PendingAccess(Int32(number), of: joint), open.blob.inode, record.range, since: nil, pid: 0)
         }
         tolerating("cannot limit the wait of a read") {
             try Thread.start("unidentified") { [counters] in

@@ -185,7 +185,7 @@ final class ImageTrees: ReaderLoop {
         for thread in served.threads {
             try thread.start(bufferSize: FuseChannel.bufferSize) { [self, tree = served.tree] buffer in
                 do throws(SystemError) {
-                    if let read = try tree.next(into: buffer) { router.settle(read, of: tree) }
+                    if let read = try tree.next(into: buffer) { router.route(read, of: tree) }
                 } catch  where AbortedConnection.isEnd(error) {
                     // The last mount and the last open file are gone, or the connection was aborted under them.
                     if forget(number).contains(where: hasDeadMount) { AbortedConnection.replaceWorker(log: log) }
@@ -225,7 +225,7 @@ final class ImageTrees: ReaderLoop {
             slots.journal.clear(request.descriptor)
         }
         for served in table.withLock({ $0.served.values.map(\.tree) }) {
-            for read in served.takeOver(leftovers) { router.settle(read, of: served) }
+            for read in served.takeOver(leftovers) { router.route(read, of: served) }
         }
     }
 }

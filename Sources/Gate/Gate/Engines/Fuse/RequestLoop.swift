@@ -11,7 +11,7 @@ final class ReadRouter: Sendable {
 
     init(counters: GateCounters) { self.counters = counters }
 
-    func settle(_ read: FuseRead, of answers: any ReaderAnswers) {
+    func route(_ read: FuseRead, of answers: any ReaderAnswers) {
         let access = PendingAccess(read.number, of: answers)
         let found = read.parts.compactMap { part in
             blobs.withLock { $0[part.inode] }.map { (open: $0, range: part.range) }
@@ -22,14 +22,14 @@ final class ReadRouter: Sendable {
             return access.deny(.io)
         }
         counters.add(read.since == nil ? .events : .adopted)
-        func settle(_ access: consuming PendingAccess, _ part: (open: OpenBlob, range: Range<UInt64>)) {
-            part.open.shard.settle(access, part.open.blob.inode, part.range, since: read.since, pid: read.thread)
+        func route(_ access: consuming PendingAccess, _ part: (open: OpenBlob, range: Range<UInt64>)) {
+            part.open.shard.decide(access, part.open.blob.inode, part.range, since: read.since, pid: read.thread)
         }
-        if found.count == 1 { return settle(access, found[0]) }
+        if found.count == 1 { return route(access, found[0]) }
         let joint = JointAccess(access, count: found.count) {
             found.allSatisfy { $0.open.blob.resident.containsAll($0.open.blob.boundaries.chunks(covering: $0.range)) }
         }
-        for (number, part) in found.enumerated() { settle(PendingAccess(Int32(number), of: joint), part) }
+        for (number, part) in found.enumerated() { route(PendingAccess(Int32(number), of: joint), part) }
     }
 }
 
@@ -54,7 +54,7 @@ final class RequestLoop: ReaderLoop {
         for thread in threads {
             try thread.start(bufferSize: FuseChannel.bufferSize) { [self] buffer in
                 do throws(SystemError) {
-                    if let read = try files.next(into: buffer) { router.settle(read, of: files) }
+                    if let read = try files.next(into: buffer) { router.route(read, of: files) }
                 } catch  where AbortedConnection.isEnd(error) {
                     _ = thread.stop()
                     if !isAborted.exchange(true, ordering: .relaxed) { AbortedConnection.replaceWorker(log: log) }
@@ -70,6 +70,6 @@ final class RequestLoop: ReaderLoop {
     func stop() -> Bool { threads.reduce(true) { $1.stop() && $0 } }
 
     func takeOver(_ leftovers: JournalLeftovers) {
-        for read in files.takeOver(leftovers) { router.settle(read, of: files) }
+        for read in files.takeOver(leftovers) { router.route(read, of: files) }
     }
 }
