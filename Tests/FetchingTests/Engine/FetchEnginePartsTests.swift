@@ -65,7 +65,7 @@ import Zstandard
         try #require(Digest(rawBytes: [UInt8](repeating: UInt8(number), count: 32)))
     }
 
-    /// Attaches and describes a blob of four chunks. `resident` has one bit per chunk.
+    /// Attaches and registers a blob of four chunks. `resident` has one bit per chunk.
     private mutating func addBlob(_ number: Int, resident: UInt8 = 0) throws -> BlobID {
         let name = try digest(number)
         let size = UInt64(4 * Self.chunkSize)
@@ -84,6 +84,22 @@ import Zstandard
     }
 
     private func keys(_ blob: BlobID, _ chunks: Int...) -> [ChunkKey] { chunks.map { ChunkKey(blob, $0) } }
+
+    // MARK: - OriginUpdates
+
+    @Test mutating func changedOriginsAreCollectedOnceAndWaitWhileABlobIsComplete() throws {
+        let incomplete = try addBlob(1)
+        let complete = try addBlob(2, resident: 0b1111)
+        var updates = OriginUpdates()
+        for id in [incomplete, complete, incomplete] { updates.noteChange(of: &blobTable[id]) }
+        let taken = (0..<2).map { _ in updates.takeChanged() }
+        #expect(taken == [[incomplete], []])
+        #expect(blobTable[complete].hasStaleOrigins)
+
+        let isNew = (0..<2).map { _ in sources.updateOrigins(of: &blobTable[complete], in: &scheduler) }
+        #expect(isNew == [true, false])
+        #expect(!blobTable[complete].hasStaleOrigins)
+    }
 
     // MARK: - SourceTable
 

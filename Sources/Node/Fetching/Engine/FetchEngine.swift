@@ -371,7 +371,7 @@ package final class FetchEngine {
 
     private func noteRangeEnded(_ range: UInt64, delivered: Int, _ end: RangeEnd) {
         if let request = ranges.remove(range) {
-            // The source may have learned whether a compressed layer's checkpoints can be relied on.
+            // The source may ask that later downloads of a compressed layer start at its checkpoints, or avoid them.
             if let isUsed = end.usesCheckpoints {
                 changeImages(of: [request.blob]) { $0.useCheckpoints(isUsed, in: request.description.manifest) }
             }

@@ -1,6 +1,5 @@
 import ChunkCore
 import FetchScheduling
-import OCISpec
 
 /// Collects changes to the blobs' origins, so that the scheduler gets them once per turn of the engine: a restart
 /// registers a base layer once for each of its images. The engine's thread is the only user.
