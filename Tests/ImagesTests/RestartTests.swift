@@ -129,7 +129,7 @@ import Testing
                 Wait.until(.seconds(30)) { cluster.blobs.table.withLock { !$0.swarms.isEmpty } }
             }
             #expect(isShared, "peers are not joined while a registry says nothing")
-            #expect(ContinuousClock.now - start >= GateSync.readersFirst)
+            #expect(ContinuousClock.now - start >= GateSync.maxPauseBeforeSharing)
             fixture.registry.resume()
             #expect(await reader.value == .bytes(image.bytes(range)))
         }
