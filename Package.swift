@@ -318,8 +318,8 @@ let package = Package(
         ours(
             "Installer",
             [
-                "CLinux", "Concurrency", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading", nioCore,
-                protobuf,
+                "CLinux", "ChunkCore", "Concurrency", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading",
+                nioCore, protobuf,
             ],
             exclude: ["Protos"]),
         ours(
@@ -524,7 +524,7 @@ let package = Package(
                 "Prefetching", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
         tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
-        tests("InstallerTests", ["Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
+        tests("InstallerTests", ["ChunkCore", "Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
         tests("IntegrityTests", ["ChunkCore", "Integrity"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(

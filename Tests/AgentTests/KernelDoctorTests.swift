@@ -10,11 +10,11 @@ import Testing
         #expect(KernelDoctor.check([:]).status == .warn && KernelDoctor.check([.kernelDefect: 99]).status == .warn)
     }
 
-    @Test func anAvoidedDefectNamesTheEngineAndAFixAndIsNoProblem() {
-        let counters: [GateProtocol.Counter: UInt64] = [.kernelDefect: 1, .deviceFiles: 3, .unsafeMounts: 0]
+    @Test func anAvoidedDefectNamesTheEngineAndAFix() {
+        let counters: [GateProtocol.Counter: UInt64] = [.kernelDefect: 1, .deviceFiles: 3]
         let check: DoctorCheck = KernelDoctor.check(counters)
         #expect(check.status == .warn && check.found.contains("CVE-2026-31514") && check.found.hasSuffix("is loop"))
-        #expect(check.advice.contains("6.12.80") && KernelDoctor.problems(counters).isEmpty)
+        #expect(check.advice.contains("6.12.80"))
     }
 
     @Test func defectsOfFuseAreReportedByVersionAndEngine() {
@@ -29,12 +29,5 @@ import Testing
             #expect(found(release, .trees) == [false, false], "\(release)")
         }
         #expect(found("6.17.13", .loopDevices) == [false, false] && found("6.17.13", .events) == [false, false])
-    }
-
-    @Test func unsafeMountsFail() {
-        let counters: [GateProtocol.Counter: UInt64] = [.kernelDefect: 1, .deviceFiles: 0, .unsafeMounts: 2]
-        let check: DoctorCheck = KernelDoctor.check(counters)
-        #expect(check.status == .fail && check.found.contains("2 images") && check.advice.contains("reboot"))
-        #expect(KernelDoctor.problems(counters).map(\.code) == ["unsafe_mounts"])
     }
 }

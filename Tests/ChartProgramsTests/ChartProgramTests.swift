@@ -138,6 +138,23 @@ import Testing
         #expect(output.text.hasSuffix("skipped, not ready: down\ndone\n") && cluster.writes.isEmpty)
     }
 
+    @Test(arguments: ["0.4.0", previousRelease, chunkdVersion])
+    func anUpgradeFromAnOlderReleaseThanThePreviousChangesNothing(version: String) async throws {
+        addAgents()
+        cluster.set("\(FakeCluster.pods)/a", Fixture.pod(on: "a", status: #""phase":"Failed","#))
+        cluster.set(
+            Self.daemonSet + "-agents",
+            """
+            {"metadata":{"name":"chunkd-agents","labels":{"app.kubernetes.io/version":"\(version)"}},
+            "spec":{"selector":{"matchLabels":{}}}}
+            """)
+        let hook = try hook(["CONFIGURATION": "{}", "AGENTS": "chunkd-agents"])
+        guard version == "0.4.0" else { return try await hook.run(["pulled"]) }
+        let error = await #expect(throws: ProgramError.self) { try await hook.run(["pulled"]) }
+        #expect(error?.exitStatus == 2 && error?.description.contains("to \(previousRelease) first") == true)
+        #expect(cluster.writes.isEmpty)
+    }
+
     @Test func aRollbackSkipsASickNodeAndTakesBackAnUninstall() async throws {
         addAgents()
         cluster.set("\(FakeCluster.pods)/a", Fixture.pod(on: "a", status: #""phase":"Failed","#))

@@ -38,7 +38,6 @@ final class ModelNode: Machine {
     var isLabeled = false
 
     var restarts = 0
-    var gateRestarts = 0
     var said: [String] = []
     /// The installer is killed when this many more steps are done.
     var stepsLeft = Int.max
@@ -159,7 +158,6 @@ final class ModelNode: Machine {
         case .start(let unit), .restart(let unit), .reload(let unit): start(unit)
         case .stop(let unit): active[unit] = nil
         case .stopGate: (active[Units.gate], active[Units.snapshotter]) = (nil, nil)
-        case .restartGate: gateRestarts += 1
         case .awaitGate: #expect(active[Units.gate] != nil)
         case .requireQuiet(let forgets) where isBusy:
             if forgets { (hasLazy, isLabeled) = (false, false) }

@@ -101,15 +101,6 @@ import Testing
         #expect(try await ModelNode(old).run().failure.contains("upgrade k3s"))
     }
 
-    @Test(arguments: [false, true]) func anUpgradeRestartsOnceAGateThatLacksCapabilities(lacks: Bool) async throws {
-        let node = try ModelNode(.kubeadm)
-        try await node.run()
-        node.version = "next"
-        node.change = { $0.gateLacksCapabilities = lacks }
-        for _ in 0..<2 { #expect(try await node.run() == .done) }
-        #expect(node.gateRestarts == (lacks ? 1 : 0))
-    }
-
     @Test(arguments: [Node.Release.Options.given("--state-dir /var/lib/chunkd"), .disabled, .invalid])
     func chunksnapNeverHasAnOptionThatItRejects(options: Node.Release.Options) async throws {
         let node = try await installed()

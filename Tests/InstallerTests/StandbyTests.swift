@@ -29,15 +29,6 @@ import Testing
         withExtendedLifetime((lock, agent)) {}
     }
 
-    @Test func onlyARollbackToAReleaseWithoutItRemovesIt() {
-        for version in ["0.4.0", "0.5.0", "0.10.0", "1.0.0-rc.1"] {
-            #expect(Standby.isManaged(by: "chunksnap \(version)\n"), "\(version)")
-        }
-        for output in ["chunksnap 0.1.0\n", "chunksnap 0.3.0\n", "chunksnap 0.3.12\n", "true (GNU coreutils) 9.1", ""] {
-            #expect(!Standby.isManaged(by: output), "\(output)")
-        }
-    }
-
     @Test(.enabled(if: geteuid() == 0)) func anUpgradeReplacesTheWholeCopy() throws {
         for version in ["1", "2"] {
             try image.write("/usr/lib/libc.so." + version, version)

@@ -32,7 +32,7 @@ struct KernelDefectTests {
         let counters = try gate.connect().counters()
         let verdict = KernelVerdict(reads: KernelTest.reads(), release: HostSystem.release)
         #expect([.sound, .shortSucceeds].contains(verdict.reads))
-        #expect(counters[.kernelDefect] == verdict.defect?.rawValue ?? 0 && counters[.unsafeMounts] == 0)
+        #expect(counters[.kernelDefect] == verdict.defect?.rawValue ?? 0)
         #expect(Wait.until(.seconds(20)) { gate.process.log.contains("kernel tested") })
         // Its mounts have no place, so only a descriptor could keep them.
         let descriptors = "/proc/\(try gate.child())/fd"

@@ -282,8 +282,6 @@ final class ModelTests {
             let at = GateProtocol.ChunkAddress(blob: info.blobs[number].handle, chunk: 0)
             try expectWaits(info.path + "/" + files[number].path, at, for: contents[number])
         }
-        // This client says hello like a release without models, which could not decode the image.
-        #expect(try ask(.list) == .end)
     }
 
     @Test(.engines("fanotify", "fuse", "loop"))

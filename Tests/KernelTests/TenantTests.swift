@@ -45,8 +45,8 @@ struct TenantTests {
         /// The number of a request that is answered later.
         static let late: UInt32 = 77
 
-        init(state: String? = nil, arguments: [String] = []) throws {
-            gate = try RunningGate(ScratchDirectory("tenants"), state: state, arguments: arguments)
+        init(state: String? = nil, program: String = Programs.path("chunkgate"), arguments: [String] = []) throws {
+            gate = try RunningGate(ScratchDirectory("tenants"), state: state, program: program, arguments: arguments)
             agent = try gate.connect()
             snapshotter = try gate.connectSnapshotter()
         }

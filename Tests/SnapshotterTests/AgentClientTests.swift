@@ -7,7 +7,7 @@ import Testing
 
 @testable import Snapshotter
 
-/// Responses of a current chunkd, of an older one, and of one that was taken over.
+/// Responses of chunkd, and of one that was taken over.
 @Suite("Asking chunkd for an image", .timeLimit(.minutes(1)))
 struct AgentClientTests {
     /// What the scripted chunkd does after it has written a response.
@@ -166,22 +166,6 @@ struct AgentClientTests {
         odd.reference = "a\",\"chain\":\"b"
         #expect(try await pull([status(400)], odd).undecided != nil)
         #expect(requests.withLock { $0[0].contains(#""a\",\"chain\":\"b""#) })
-    }
-
-    @Test("an older chunkd is polled, and its statuses are outcomes")
-    mutating func legacy() async throws {
-        #expect(try await pull([404, 522, 429, 404, 522, 200].map(status)) == .mounted)
-        let last = try #require(requests.withLock { $0.last })
-        #expect(last.hasPrefix("POST /v1/container-images ") && last.contains("\"repeats\":true"))
-        #expect(try await pull([404, 422].map(status)) == .oci)
-        for code in [404, 502, 520, 521, 529] { #expect(try await pull([404, code].map(status)).undecided != nil) }
-        for code in [503, 504, 507] {
-            #expect(try await pull([404, code].map(status)).unavailable?.contains("now") == true, "\(code)")
-        }
-        // It is upgraded in the middle of the pull.
-        #expect(try await pull([status(404), status(522), "", result("mounted")]) == .mounted)
-        client.pullLimit = .milliseconds(250)
-        #expect(try await pull([status(404)] + Array(repeating: status(522), count: 100)).unavailable != nil)
     }
 }
 

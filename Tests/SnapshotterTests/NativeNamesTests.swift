@@ -68,7 +68,7 @@ struct NativeNamesTests {
         #expect(mounts.first?.options.last == "lowerdir=/i/0a0a")
     }
 
-    @Test("a wrong name from an earlier release is reported and serves only existing containers, until it is removed")
+    @Test("a wrong name from an earlier release serves only existing containers, until it is removed")
     func upgrade() async throws {
         let rig = try Rig()
         let (wrong, base) = (rig.addImage(10, listed: [50, 12, 13]), rig.addOCIImage(1, layers: [50]))
@@ -76,7 +76,6 @@ struct NativeNamesTests {
         for image in [wrong, rig.addImage(20)] { try await record(image, in: rig) }
         _ = try await rig.ledger.add(SnapshotRecord(name: "old", parent: name, kind: .active, created: 1, labels: [:]))
         await rig.service.resume()
-        #expect(!rig.service.counters.noteMislabelled(["registry.test/app:10"]), "another list was reported")
 
         let error = await failure { _ = try await rig.service.prepare("new", parent: name, labels: [:]) }
         #expect(error?.message.contains("mislabelled image registry.test/app:10") == true)
@@ -88,7 +87,6 @@ struct NativeNamesTests {
         try await rig.service.remove("old")
         for labels in wrong.labels.reversed() { try await rig.service.remove(try #require(LayerTarget(labels)).name) }
         try await rig.service.cleanup()
-        #expect(!rig.service.counters.hasMislabelledImages)
         let mounts = try await rig.service.prepare("new", parent: try await rig.pull(base.labels), labels: [:])
         let id = try await rig.ledger.record(name).id
         #expect(mounts.first?.options.last == "lowerdir=/l/\(id)")

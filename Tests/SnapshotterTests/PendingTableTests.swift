@@ -19,27 +19,27 @@ import Testing
         table.add(attempt: attempt, for: record, at: .init(namespace: "k8s.io", name: name), hasLease: hasLease)
     }
 
-    private mutating func arrive(hasLease: Bool = true, at time: Int64 = 0) -> PendingTable.Arrival {
-        table.arrive(at: key, hasLease: hasLease, now: time)
+    private mutating func arrive(hasLease: Bool = true, at time: Int64 = 0) -> PendingTable.StatDecision {
+        table.beginStat(at: key, hasLease: hasLease, now: time)
     }
 
-    private mutating func remove(hasSucceeded: Bool = true, isAbandoned: Bool = false) {
+    private mutating func remove(hasSucceeded: Bool = true, isCanceled: Bool = false) {
         let isMine = table.beginRemoval(1)
         let isAlsoTheirs = table.beginRemoval(1)
         #expect(isMine && !isAlsoTheirs)
-        table.endRemoval(1, hasSucceeded: hasSucceeded, isAbandoned: isAbandoned, now: 0)
+        table.endRemoval(1, hasSucceeded: hasSucceeded, isCanceled: isCanceled, now: 0)
     }
 
     private mutating func verdict(_ manifest: Digest, at time: Int64 = 0) -> PendingTable.Outcome? {
-        table.takeVerdict(for: manifest, at: key, now: time)
+        table.takeRetryOutcome(for: manifest, at: key, now: time)
     }
 
     @Test mutating func aLayerWhoseStatNeverComesIsGivenUpAndItsRetryGetsNoVerdict() {
         add(1)
         add(2, name: "awaited")
         let awaited = PendingTable.Key(namespace: "k8s.io", name: "awaited")
-        _ = table.arrive(at: awaited, hasLease: true, now: 0)
-        let given = [table.abandon(attempt: 1, at: key), table.abandon(attempt: 2, at: awaited)]
+        _ = table.beginStat(at: awaited, hasLease: true, now: 0)
+        let given = [table.failIfUnawaited(attempt: 1, at: key), table.failIfUnawaited(attempt: 2, at: awaited)]
         #expect(given == [true, false])
         _ = table.end(attempt: 1, of: mine, at: key, .failure(outage))
         let retry = arrive()
@@ -51,21 +51,21 @@ import Testing
     @Test mutating func aPullWaitsAndTheStatisticsDoNot() {
         add(1)
         let arrivals = [arrive(), arrive(hasLease: false), arrive(hasLease: false, at: 10 * second)]
-        #expect(arrivals == [.wait(1), .hide, .hide])
-        let other = table.arrive(at: .init(namespace: "moby", name: "layer"), hasLease: true, now: 0)
-        #expect(other == .proceed)
+        #expect(arrivals == [.wait(1), .notFound, .notFound])
+        let other = table.beginStat(at: .init(namespace: "moby", name: "layer"), hasLease: true, now: 0)
+        #expect(other == .notPending)
     }
 
     @Test mutating func aListingAfterTheStatisticsDoesNotWaitButAPullsLastTryDoes() {
         add(1)
         let arrivals = [0, 1, 10, 11, 12].map { arrive(hasLease: false, at: $0 * second) }
-        #expect(arrivals == [.hide, .hide, .hide, .hide, .wait(1)])
+        #expect(arrivals == [.notFound, .notFound, .notFound, .notFound, .wait(1)])
     }
 
     @Test mutating func pullsWithoutALeaseWaitAfterTheirPrepareOrTheirSecondStat() {
         add(1, hasLease: false)
         let arrivals = [arrive(hasLease: false), arrive(hasLease: false), arrive(hasLease: false, at: second)]
-        #expect(arrivals == [.wait(1), .hide, .wait(1)])
+        #expect(arrivals == [.wait(1), .notFound, .wait(1)])
     }
 
     @Test mutating func theFirstImageThatHasTheLayerProvidesIt() {
@@ -73,8 +73,8 @@ import Testing
         add(2)
         _ = arrive()
         let unneeded = table.end(attempt: 2, of: mine, at: key, .success(true))
-        #expect(unneeded == [1] && table.phase(of: 1) == .provided && table.phase(of: key) == nil)
-        table.leave(1)
+        #expect(unneeded == [1] && table.phase(of: 1) == .committed && table.phase(of: key) == nil)
+        table.endStat(1)
         #expect(table.isEmpty)
     }
 
@@ -100,12 +100,12 @@ import Testing
         #expect(verdicts == [.success(false), .failure(outage), nil])
     }
 
-    @Test(arguments: [false, true]) mutating func aLaterPullGetsNoVerdict(isAbandoned: Bool) {
+    @Test(arguments: [false, true]) mutating func aLaterPullGetsNoVerdict(isCanceled: Bool) {
         add(1)
         _ = arrive()
         _ = table.end(attempt: 1, of: mine, at: key, .success(false))
-        remove(isAbandoned: isAbandoned)
-        let found = verdict(mine, at: isAbandoned ? 0 : 11 * second)
+        remove(isCanceled: isCanceled)
+        let found = verdict(mine, at: isCanceled ? 0 : 11 * second)
         #expect(found == nil)
     }
 
@@ -113,7 +113,7 @@ import Testing
         add(1)
         _ = (arrive(), arrive())
         #expect(table.attemptsOfLastWaiter(1) == nil)
-        table.leave(1)
+        table.endStat(1)
         #expect(table.attemptsOfLastWaiter(1) == [1])
     }
 
@@ -121,10 +121,10 @@ import Testing
         table.restore(key, since: 0)
         let first = arrive(hasLease: false)
         remove(hasSucceeded: false)
-        table.leave(1)
+        table.endStat(1)
         let next = arrive()
         remove()
-        table.leave(1)
+        table.endStat(1)
         let found = verdict(mine)
         #expect(first == .wait(1) && next == .wait(1) && found == nil && table.isEmpty)
     }

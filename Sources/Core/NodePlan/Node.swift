@@ -1,3 +1,5 @@
+package import ChunkCore
+
 /// A node at one moment: all that the planner knows.
 package struct Node: Equatable, Sendable {
     /// What exists of `Paths.observed`, of containerd's image link and of the kubelet's `plugins_registry`: the text of a
@@ -17,8 +19,11 @@ package struct Node: Equatable, Sendable {
     package var enforcesSELinux = false
     /// The command line of the running gate.
     package var gateCommand: [String] = []
-    /// Whether it was started under an earlier unit, without the capabilities for user namespaces.
-    package var gateLacksCapabilities = false
+    /// The release of the installed chunkgate, if it runs and is to be replaced. Its supervisor may be older, since
+    /// upgrades leave that alone.
+    package var gateRelease: ReleaseNumber?
+    /// The number in `gate/FORMAT` of the state directory.
+    package var storedFormat: Int?
     /// Of the desired and the running gate's state directories, those in which containers have mounts.
     package var busyStateDirectories: Set<String> = []
     /// Whether the kubelet has volumes of the driver, mounted or not.

@@ -19,7 +19,6 @@ package struct Paths: Equatable, Sendable {
 
     /// In the order of installation: the entry points need a chunksnap that has the installer.
     package static let programs = ["chunkgate", "chunksnap", "containerd-config", "chunkgate-host"]
-    static let formerPrograms = ["containerd-host", "containerd.sh", "containerd-images", "volumes.sh"]
     /// What the image has in /usr/share/chunkd.
     package static let shipped = [Units.gate, Units.snapshotter, Units.driver, Units.watchdog, udevRules.lastComponent]
     /// The image's list of what the agent needs to run, as `sha256sum` prints it.
@@ -66,22 +65,17 @@ package struct Paths: Equatable, Sendable {
     static let hostInstalls = ["/etc", "/usr/local/lib", "/usr/lib", "/lib"].map {
         "\($0)/systemd/system/\(Units.gate)"
     }
-    /// What earlier releases wrote.
-    static let formerUnits = [Units.gate, Units.gate + ".d", Units.remover, Units.lease].map {
-        "/run/systemd/system/\($0)"
-    }
-    static let formerImport = "/etc/containerd/conf.d/chunkd.toml"
 
     /// All paths whose state the planner needs, apart from those that depend on containerd and the kubelet.
     package var observed: [String] {
         let own = [
             settings, gateOptions, snapshotOptions, driverOptions, containerd, trial, rejected, mayRestart, wasDefault,
-            shared, Self.udevRules, Self.containerdConfig, Self.formerImport, Self.due("systemd"),
+            shared, Self.udevRules, Self.containerdConfig, Self.due("systemd"),
             Self.due("containerd"), Self.confirmed, Self.forgotten,
         ]
         let units = Units.all.flatMap { [Self.unit($0), Self.podDropIn($0), Self.enabling($0), Self.due($0)] }
         let dropIns = NodePlatform.all.flatMap { [$0.dropIn, $0.killModeDropIn, $0.commandDropIn] }
-        return own + units + dropIns + Self.hostInstalls + Self.formerUnits + Self.formerPrograms.map(program)
+        return own + units + dropIns + Self.hostInstalls + NodeMigrations.observed(self)
     }
 }
 

@@ -18,8 +18,6 @@ package enum Step: Equatable, Sendable {
     case stop(String)
     /// Asks the gate to end, which it does only when no image is in use.
     case stopGate(otherwise: String)
-    /// Kills the gate if systemd holds its descriptors, so that it gets the capabilities of its unit.
-    case restartGate
     case awaitGate
 
     /// Ends the run while containerd pulls an image or creates a container.
@@ -80,7 +78,6 @@ package enum Step: Equatable, Sendable {
         case .reload(let unit): ("reload", unit)
         case .stop(let unit): ("stop", unit)
         case .stopGate: ("stop", Units.gate)
-        case .restartGate: ("restart", "\(Units.gate), if systemd holds its descriptors")
         case .awaitGate: ("wait", "until chunkgate listens")
         case .requireQuiet: ("wait", "until no image is pulled and no container is created")
         case .restartContainerd: ("restart", "containerd")

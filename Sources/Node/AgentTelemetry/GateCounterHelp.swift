@@ -30,7 +30,6 @@ extension GateProtocol.Counter {
         case .falseVouchers: "Layers that did not match their signed lazy index. Their images are tainted."
         case .lostMounts:
             "FUSE mounts lost when all of chunkgate was killed, or their connection aborted. Restart their containers."
-        case .unsafeMounts: "Images mounted in a way that can return zeros on this kernel. Drain and reboot the node."
         // These are part of other metrics, or only for chunkd's own decisions, its commands and tests.
         case .events, .bytesAsked, .localCopies, .graduations, .adopted, .snapshotLeftovers, .snapshotTrash,
             .indexerAuthorities, .deviceFiles, .engineReason, .kernelDefect, .releasedBytes, .toleratedErrors:

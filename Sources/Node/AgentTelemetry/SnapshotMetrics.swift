@@ -11,10 +11,8 @@ package final class SnapshotMetrics: Sendable {
     private let skippedLayers: Counter
     private let undecided: Counter
     private let toleratedErrors: MetricFamily<Counter>
-    private let mislabelledCount: Gauge
     private let last: Mutex<SnapshotterCountersRequest?> = Mutex(nil)
 
-    package var mislabelledImages: [String] { last.withLock { $0?.mislabelledImages ?? [] } }
     package var ledgerDamage: LedgerDamage? { last.withLock { $0?.ledgerDamage } }
     package var running: [String] { last.withLock { $0?.running ?? [] } }
     package var nativeImages: [String] { last.withLock { $0?.nativeImages ?? [] } }
@@ -29,9 +27,6 @@ package final class SnapshotMetrics: Sendable {
             "chunkd_snapshot_undecided_total",
             "Layers left to containerd because the kind of their image could not be determined.")
         self.toleratedErrors = toleratedErrors
-        mislabelledCount = registry.gauge(
-            "chunkd_snapshot_mislabelled_images",
-            "Images that an earlier version recorded under the names of other images' layers, up to 16.")
     }
 
     package func mirror(_ totals: SnapshotterCountersRequest) {
@@ -39,7 +34,6 @@ package final class SnapshotMetrics: Sendable {
         skippedLayers.mirror(total: totals.skippedLayers)
         undecided.mirror(total: totals.undecidedLayers)
         toleratedErrors["chunksnap"].mirror(total: totals.toleratedErrors ?? 0)
-        mislabelledCount.set(UInt64(totals.mislabelledImages?.count ?? 0))
         last.withLock { $0 = totals }
     }
 

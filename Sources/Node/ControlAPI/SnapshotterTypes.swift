@@ -8,8 +8,6 @@ package struct SnapshotterCountersRequest: Codable, Equatable, Sendable {
     package var skippedLayers: UInt64
     /// Layers left to containerd because the kind of their image could not be determined.
     package var undecidedLayers: UInt64
-    /// Up to 16 native images that have snapshots under the names of other images' layers.
-    package var mislabelledImages: [String]?
     /// Absent unless the snapshot ledger is damaged, or was rebuilt and its damaged file still exists.
     package var ledgerDamage: LedgerDamage?
     /// Failed steps after which chunksnap continued.

@@ -1,7 +1,6 @@
 internal import ChunkCore
 internal import Concurrency
 internal import LinuxSystem
-internal import Logging
 
 /// Ties the snapshots of native images to their content: docs/internals/formats/snapshots.md, "Names".
 ///
@@ -10,12 +9,6 @@ internal import Logging
 struct NativeNames: Sendable {
     let ledger: SnapshotLedger
     let host: any SnapshotHost
-    let counters: SnapshotCounters
-    let logger: Logger
-
-    private static let advice: String =
-        "drain the node, remove its unused images (crictl rmi --prune) and uncordon it; "
-        + "see docs/operate/troubleshooting.md, Mislabelled images"
 
     /// Throws, and releases the image unless other snapshots have it, if the layer's name does not follow from it.
     func checkNew(_ name: String, above ancestors: [SnapshotRecord], _ image: SnapshotRecord.Image) async throws {
@@ -42,7 +35,7 @@ struct NativeNames: Sendable {
             throw SnapshotError(
                 .precondition,
                 "snapshot \(name) has the files of the mislabelled image \(image.reference), which an earlier "
-                    + "version of chunkd accepted: \(Self.advice)")
+                    + "version of chunkd accepted: drain the node, run crictl rmi --prune, and uncordon it")
         }
     }
 
@@ -50,25 +43,6 @@ struct NativeNames: Sendable {
     func isWrong(_ chain: [SnapshotRecord]) async throws -> Bool {
         guard let image = chain.first?.image, image.chain == nil else { return false }
         return try await match(chain.map(\.name), image) == .wrong
-    }
-
-    /// Finds the snapshots with wrong names, which earlier versions recorded, and reports their images.
-    func audit() async throws {
-        var found: Set<String> = []
-        for name in try await ledger.nativeSnapshots() {
-            do {
-                let chain: [SnapshotRecord] = try await ledger.chain(name)
-                if let image = chain.first?.image, try await isWrong(chain) { found.insert(image.reference) }
-            } catch let error as SnapshotError where error.code == .notFound {
-                // The snapshot was removed meanwhile, or its image is absent and is checked when it is next used.
-                continue
-            }
-        }
-        if counters.noteMislabelled(found), !found.isEmpty {
-            logger.error(
-                "mislabelled images have snapshots under other images' names, on which no container starts",
-                metadata: ["images": "\(found.sorted().joined(separator: ", "))", "cure": "\(Self.advice)"])
-        }
     }
 
     /// - Parameter names: of a snapshot and its ancestors, nearest first.

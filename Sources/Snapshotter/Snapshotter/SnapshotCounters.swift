@@ -11,8 +11,6 @@ final class SnapshotCounters: Sendable {
             uniqueKeysWithValues: SnapshotError.Code.allCases.map { ($0.rawValue, 0) })
         var skippedLayers: UInt64 = 0
         var undecidedLayers: UInt64 = 0
-        /// References of images whose snapshots have wrong names.
-        var mislabelledImages: [String] = []
         var ledgerDamage: DatabaseDamage?
         var toleratedErrors: UInt64 = 0
         var running: [String] = []
@@ -31,9 +29,6 @@ final class SnapshotCounters: Sendable {
     /// Unchanged totals are sent again after this many seconds, because a restarted chunkd has lost them.
     private static let repeatSeconds: Int = 15
 
-    /// Limit of reported images, of 512 characters each, so that a report fits into a request of the control API.
-    private static let maxMislabelled: Int = 16
-
     private let totals: Mutex<Totals> = Mutex(Totals())
     private let haveContainersChanged: Atomic<Bool> = Atomic(false)
 
@@ -47,17 +42,6 @@ final class SnapshotCounters: Sendable {
             reference: String(target.reference.prefix(512)), manifestDigest: "\(target.manifest)",
             reason: String(reason.prefix(256)))
         count { $0.unpackedImages = $0.unpackedImages.suffix(7) + [image] }
-    }
-
-    var hasMislabelledImages: Bool { totals.withLock { !$0.mislabelledImages.isEmpty } }
-
-    /// Returns whether the list has changed.
-    func noteMislabelled(_ references: Set<String>) -> Bool {
-        let listed: [String] = references.sorted().prefix(Self.maxMislabelled).map { String($0.prefix(512)) }
-        return totals.withLock { totals in
-            defer { totals.mislabelledImages = listed }
-            return totals.mislabelledImages != listed
-        }
     }
 
     /// Sends the totals within a second of each change. Runs until it is cancelled.

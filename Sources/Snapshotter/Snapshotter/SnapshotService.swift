@@ -45,7 +45,7 @@ package struct SnapshotService: Sendable {
         pending = PendingLayers(ledger: ledger, host: host, logger: logger, now: now)
     }
 
-    var names: NativeNames { NativeNames(ledger: ledger, host: host, counters: counters, logger: logger) }
+    var names: NativeNames { NativeNames(ledger: ledger, host: host) }
 
     // MARK: - Preparing
 

@@ -35,7 +35,6 @@ struct SnapshotUpkeep {
                 throw error
             }
         }
-        if service.counters.hasMislabelledImages { try await service.names.audit() }
         try await host.awaitDeletion()
         return count
     }
@@ -76,7 +75,6 @@ struct SnapshotUpkeep {
                 }
             }
             if try await !restoreLayers() { retryLater() }
-            try await service.names.audit()
             let count = try await cleanUp()
             if count > 0 { logger.info("leftover snapshot directories removed", metadata: ["count": "\(count)"]) }
         } catch { logger.warning("the node may not match the snapshot ledger", metadata: ["error": "\(error)"]) }

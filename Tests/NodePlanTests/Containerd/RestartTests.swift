@@ -34,7 +34,5 @@ import Testing
         }
         let line = try #require(UnitText([update.dropIn ?? ""]).last("ExecStart"))
         #expect(line.hasPrefix(start) && line.hasSuffix(end) && update.reloadsSystemd)
-        // What release 0.3.0 takes for the unit's own command.
-        #expect(update.dropIn?.lines.last { $0.hasPrefix("ExecStart=") }?.contains("containerd-config") == false)
     }
 }

@@ -24,8 +24,6 @@ package enum GateProtocol {
     package static let maxStackedSnapshots: Int = 1024
     /// Revision of the requests that chunksnap makes. It is raised when chunksnap needs a new feature of the gate.
     package static let snapshotterRevision: UInt32 = 7
-    /// The request number of `hello` from which chunkd accepts images with `Limits.maxFilesPerModel` blobs.
-    package static let modelsRevision: UInt32 = 2
     /// The request number of `hello` from which chunkd sends `heartbeat`.
     package static let heartbeatRevision: UInt32 = 3
     /// The slot number of a fill that used no slot (`copy`).
@@ -207,7 +205,6 @@ package enum GateProtocol {
         case mapFallbacks = 22
         case residentBytes = 23
         case verifyFailures = 24
-        // 12 and 25 to 29 are retired.
         case snapshotLeftovers = 30
         case snapshotTrash = 31
         /// Images in use now whose readers may have read zeros.
@@ -228,13 +225,11 @@ package enum GateProtocol {
         case lostMounts = 45
         /// A `KernelDefect`, or 0.
         case kernelDefect = 46
-        /// Images that an earlier chunkgate mounted as file-backed EROFS, on a kernel where that is unsafe.
-        case unsafeMounts = 47
         /// Bytes that chunkgate has freed because containerd removed snapshots.
         case releasedBytes = 48
         /// Disk space that is allocated for absent chunks.
         case reservedBytes = 54
-        // 49 to 51 are retired.
+        // 12, 25 to 29, 47 and 49 to 51 are retired.
         /// Failed steps after which the worker continued.
         case toleratedErrors = 52
         /// An `EngineReason`.

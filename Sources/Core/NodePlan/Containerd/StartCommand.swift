@@ -40,11 +40,8 @@ package enum StartCommand {
             + command.dropFirst(prefix.count)
     }
 
-    /// The text of `NodePlatform.commandDropIn`. After a rollback, release 0.3.0 wraps the last `ExecStart=` of this file,
-    /// and containerd would not start if that were the wrapper. systemd ignores the section that prevents it.
-    static func dropIn(_ lines: String, for command: String) -> String {
-        "[Service]\n\(lines)\n[X-Original]\nExecStart=\(command)\n"
-    }
+    /// The text of `NodePlatform.commandDropIn`.
+    static func dropIn(_ lines: String) -> String { "[Service]\n\(lines)\n" }
 
     /// What must happen before a start, so that it runs the unit's present command.
     package struct Update: Equatable, Sendable {
@@ -63,7 +60,8 @@ package enum StartCommand {
                 ? "ExecStart=\nExecStart=\(command)" : StartCommand.lines(wrapping: command, paths)
             let isCurrent = staged.hasSuffix(wanted + "\n") && !unit.overridesChunkd
             guard !isCurrent || read(platform.commandDropIn) != nil else { return }
-            (dropIn, reloadsSystemd) = (StartCommand.dropIn(wanted, for: command), true)
+            dropIn = StartCommand.dropIn(wanted)
+            reloadsSystemd = true
         }
     }
 }

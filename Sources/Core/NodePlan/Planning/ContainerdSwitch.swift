@@ -41,8 +41,10 @@ enum ContainerdSwitch {
         if desired.mayRestart, !desired.isLeaving { draft.write(draft.paths.mayRestart, "") }
         guard draft.isLive else { return prepare(&draft) }
         if Recovery.resolveTrial(&draft) { return }
-        if desired.usesSnapshotter || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
-        if desired.usesSnapshotter, draft.runtime.health == .up { draft.add(.shareSettings) }
+        if desired.isDefault || !draft.hasContainers, NodeMigrations.removeMarkedLines(&draft) {
+            return draft.add(.planAgain)
+        }
+        if desired.isDefault, draft.runtime.health == .up { draft.add(.shareSettings) }
         if draft.runtime.settings?.isDefault == true { draft.add(.labelNamespace, .keepOnOverlayfs) }
         if desired.isLeaving { return try giveBack(&draft, hasClass: desired.hasClass) }
         guard let settings = desiredSettings(draft) else {
@@ -93,7 +95,7 @@ enum ContainerdSwitch {
         guard draft.isLive, case .wrapped(let command) = launch else { return }
         let path = draft.runtime.platform.commandDropIn
         guard draft.runtime.overridesChunkd else { return draft.removeDropIn(path) }
-        draft.write(path, StartCommand.dropIn(StartCommand.lines(wrapping: command, draft.paths), for: command))
+        draft.write(path, StartCommand.dropIn(StartCommand.lines(wrapping: command, draft.paths)))
     }
 
     /// Has containerd start without chunkd.
@@ -287,22 +289,6 @@ enum ContainerdSwitch {
         draft.disable(Units.settler)
         draft.remove(Paths.unit(Units.settler), paths.mayRestart, Paths.due("containerd"), paths.containerd)
         draft.reloadSystemd()
-        return true
-    }
-
-    /// Release 0.1.0 wrote marked lines into the node's file. False if it has none.
-    static func removeMarkedLines(_ draft: inout Draft) -> Bool {
-        draft.remove(Paths.formerImport)
-        let lines = draft.node.files[Paths.containerdConfig]?.lines ?? []
-        guard lines.contains(where: { $0.hasPrefix("# chunkd: begin") }) else { return false }
-        var (kept, isOurs) = ([String](), false)
-        for line in lines {
-            if line.hasPrefix("# chunkd: begin") { isOurs = true }
-            if !isOurs, !line.hasSuffix(" # chunkd") { kept.append(String(line.trimmingPrefix("# chunkd replaces: "))) }
-            if line.hasPrefix("# chunkd: end") { isOurs = false }
-        }
-        draft.note("containerd")
-        draft.add(.edit(Paths.containerdConfig, text: kept.joined(separator: "\n")))
         return true
     }
 }

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// Plans an installation, an upgrade, or the repair of either.
 enum Installation {
     static func plan(_ draft: inout Draft) throws(InstallError) {
@@ -6,11 +8,13 @@ enum Installation {
         if let reason = refusal(draft) {
             throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
         }
+        try requireKnownFormat(draft)
         if StatePlacement.plan(&draft) { return }
         let options = try gateOptions(&draft)
+        try stopOutdatedGate(&draft)
         if !draft.node.isInstalled, !draft.node.has(draft.paths.settings) { Removal.removeGenerations(&draft) }
-        Recovery.noteTotalLoss(&draft)
-        Services.removeFormerOption(&draft)
+        NodeMigrations.noteTotalLoss(&draft)
+        NodeMigrations.removeFormerOption(&draft)
         writeFiles(&draft, gateOptions: options)
         Services.writeSnapshotter(&draft)
         Services.writeWatchdog(&draft)
@@ -46,6 +50,23 @@ enum Installation {
         let isNeeded = draft.desired.isDefault || !draft.isLive
         return isNeeded
             ? ContainerdSwitch.desiredSettings(draft).flatMap { ContainerdSwitch.obstacle(draft, to: $0) } : nil
+    }
+
+    private static func requireKnownFormat(_ draft: Draft) throws(InstallError) {
+        guard let format = draft.node.storedFormat, format > storedFormat else { return }
+        throw InstallError(
+            "a later release has stored \(draft.desired.stateDirectory) in format \(format), which \(chunkdVersion) "
+                + "cannot open: return to the later release. Nothing was changed on this node")
+    }
+
+    /// A release that is too old for a live upgrade must end first, which it can only on a drained node.
+    private static func stopOutdatedGate(_ draft: inout Draft) throws(InstallError) {
+        let node = draft.node
+        guard node.activeUnits.contains(Units.gate), let reason = node.gateRelease?.upgradeRefusal else { return }
+        let refusal = "\(reason). Nothing was replaced on this node"
+        guard node.busyStateDirectories.isEmpty, !node.hasVolumes else { throw InstallError(refusal) }
+        draft.add(.stopGate(otherwise: refusal))
+        draft.node.activeUnits.subtract([Units.gate, Units.snapshotter])
     }
 
     /// Nil if the gate keeps its previous options. Plans the end of a gate that cannot take the new ones.
@@ -94,7 +115,7 @@ enum Installation {
             for unit in users[name] ?? [] where draft.node.activeUnits.contains(unit) { draft.note(unit) }
             draft.add(.installProgram(name))
         }
-        for name in Paths.formerPrograms { draft.remove(paths.program(name)) }
+        for name in NodeMigrations.formerPrograms { draft.remove(paths.program(name)) }
         if !draft.node.has(paths.shared) { draft.add(.makeDirectory(paths.shared)) }
         draft.add(.trustIndexers)
         if let gateOptions { draft.write(paths.gateOptions, "OPTIONS=\(gateOptions)\n") }
@@ -110,7 +131,7 @@ enum Installation {
         for path in [Paths.unit(Units.gate), Paths.unit(Units.snapshotter), Paths.udevRules] {
             draft.write(path, draft.node.release.shipped[path.lastComponent] ?? "")
         }
-        for path in Paths.formerUnits { draft.remove(path) }
+        for path in NodeMigrations.formerUnits { draft.remove(path) }
         draft.enable(Units.gate)
     }
 
@@ -127,7 +148,6 @@ enum Installation {
             if draft.isDue(Units.gate) {
                 draft.add(.say("upgrading: replacing the worker process; the new one serves the blocked reads"))
                 draft.add(.reload(Units.gate))
-                if draft.node.gateLacksCapabilities { draft.add(.restartGate) }
             }
             if let options, !draft.node.gateCommand.isEmpty, Array(draft.node.gateCommand.dropFirst()) != options.words
             {

@@ -6,16 +6,6 @@ enum Recovery {
         if !ContainerdSwitch.needsAdoption(settings, draft.runtime) { draft.add(.reconcile) }
     }
 
-    /// Puts all parts behind if only the units show that the node has had them.
-    static func noteTotalLoss(_ draft: inout Draft) {
-        // The releases that wrote `RequiresMountsFor=` counted no generations.
-        guard draft.isLive, draft.node.storage.lacksGenerations, !draft.node.has(draft.paths.settings),
-            let dropIn = draft.node.files[draft.runtime.platform.dropIn],
-            UnitText([dropIn]).last("RequiresMountsFor") == nil
-        else { return }
-        draft.add(.write(NodePart.programs.generationFile(draft.desired, root: draft.runtime.root), text: "COMMON=1\n"))
-    }
-
     /// The node's own part. It needs no pod, since none can start while containerd is down.
     static func settle(_ draft: inout Draft) {
         StatePlacement.followMount(&draft)

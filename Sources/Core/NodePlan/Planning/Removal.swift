@@ -8,7 +8,7 @@ enum Removal {
         // Without an agent, no further container may start on chunkd's snapshots.
         try ContainerdSwitch.giveBack(&draft, hasClass: false)
         if !draft.node.hasVolumes { Services.removeDriver(&draft) }
-        if !draft.hasContainers, ContainerdSwitch.removeMarkedLines(&draft) { return draft.add(.planAgain) }
+        if !draft.hasContainers, NodeMigrations.removeMarkedLines(&draft) { return draft.add(.planAgain) }
         guard !draft.hasContainers, ContainerdSwitch.unregister(&draft), !draft.node.hasVolumes else {
             draft.reloadSystemd()
             // Pods may run for weeks after an uninstall. The timer tries again, and no unit should look failed meanwhile.
@@ -52,7 +52,7 @@ enum Removal {
             paths.gateOptions, paths.snapshotOptions, paths.indexers, paths.rejected, paths.mayRestart, paths.trial,
             paths.authorities, paths.hosts, paths.shared, paths.providers, paths.standby,
         ]
-        let programs = (Paths.formerPrograms + Paths.programs).map(paths.program)
+        let programs = (NodeMigrations.formerPrograms + Paths.programs).map(paths.program)
         // An installer that ended while it wrote has left the names with .new.
         let unfinished = data + programs + [paths.settings, paths.containerd, paths.wasDefault, paths.driverOptions]
         draft.add(.remove(data + unfinished.map { $0 + ".new" } + [desired.runDirectory, Paths.applied, Paths.notes]))

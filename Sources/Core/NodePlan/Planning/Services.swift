@@ -1,7 +1,5 @@
 /// Plans the files of chunksnap's roles. Those that are enabled afterwards are to run.
 enum Services {
-    private static let formerOption: String = "--id-maps-skip-submounts"
-
     static func writeSnapshotter(_ draft: inout Draft) {
         switch draft.node.release.snapshotOptions {
         case .given(let options):
@@ -13,14 +11,6 @@ enum Services {
             if !draft.hasContainers, !ContainerdSwitch.isRegistered(draft) { draft.disable(Units.snapshotter) }
         case .invalid: draft.add(.say("the configuration is invalid: chunksnap is left unchanged"))
         }
-    }
-
-    /// Removes a stored option that chunksnap rejects. It must precede the program's replacement, since systemd may start
-    /// that at any time, and since the stored options remain if the configuration gives no new ones.
-    static func removeFormerOption(_ draft: inout Draft) {
-        guard let stored = draft.node.files[draft.paths.snapshotOptions] else { return }
-        let kept = stored.split(separator: " ", omittingEmptySubsequences: false).filter { $0 != formerOption }
-        draft.write(draft.paths.snapshotOptions, kept.joined(separator: " "), for: Units.snapshotter)
     }
 
     static func writeWatchdog(_ draft: inout Draft) {

@@ -9,8 +9,6 @@ final class Session: Sendable {
     /// The memory in which chunkd puts chunks. chunkd may change it at any time, so bytes are copied out before they
     /// are hashed.
     let arena: File
-    /// The most blobs of an image that this chunkd can decode. More would end its connection.
-    let maxBlobs: Int
     /// Its number in the outbox.
     private let connection: UInt64
     private let outbox: Outbox
@@ -22,7 +20,7 @@ final class Session: Sendable {
 
     /// Checks that the arena is a memory file that cannot shrink, so that reading it never blocks or fails. Attaches
     /// the outbox.
-    init?(socket: PacketSocket, arena: File, slotSize: UInt32, slotCount: UInt32, revision: UInt32, outbox: Outbox) {
+    init?(socket: PacketSocket, arena: File, slotSize: UInt32, slotCount: UInt32, outbox: Outbox) {
         let sealed = shrinkAndGrowSeals
         guard arena.seals & sealed == sealed, (1...Limits.maxChunkSize).contains(Int(slotSize)),
             (1...Self.maxSlots).contains(Int(slotCount)), let size = try? arena.size(),
@@ -30,7 +28,6 @@ final class Session: Sendable {
         else { return nil }
         self.socket = socket
         self.arena = arena
-        maxBlobs = revision >= GateProtocol.modelsRevision ? Limits.maxFilesPerModel : Limits.maxBlobsPerImage
         self.slotSize = Int(slotSize)
         self.slotCount = Int(slotCount)
         self.outbox = outbox
@@ -145,7 +142,7 @@ struct AgentServer: Sendable {
     ) throws -> Session {
         guard case .hello(let slotSize, let slotCount) = request, let arena = files.first,
             let session = Session(
-                socket: socket, arena: arena, slotSize: slotSize, slotCount: slotCount, revision: number,
+                socket: socket, arena: arena, slotSize: slotSize, slotCount: slotCount,
                 outbox: gate.outbox)
         else { throw SystemError(EPROTO, "gate protocol", "expected hello with a sealed arena") }
         gate.deadlines.agentArrived(sendsHeartbeats: number >= GateProtocol.heartbeatRevision)
@@ -185,8 +182,8 @@ struct AgentServer: Sendable {
         case .hello: return false
         case .openImage, .openNamed, .openOCIImage, .closeImage, .list, .verify, .removeImage, .removeLayers,
             .bootstrapFile, .openPull, .keepImages, .reserve:
-            let isQueued = gate.admin.add { [gate, maxBlobs = session.maxBlobs] in
-                gate.images.carryOut(request, number, files, maxBlobs: maxBlobs) {
+            let isQueued = gate.admin.add { [gate] in
+                gate.images.carryOut(request, number, files) {
                     gate.containerImages.refusal(of: request)
                 }
             }

@@ -84,17 +84,17 @@ final class ImageAdmin: Sendable {
         }
     }
 
-    /// Carries out one request and replies. `list` omits images with more than `maxBlobs`.
+    /// Carries out one request and replies.
     /// - Parameter refusal: called with the turn, before the request is carried out.
     func carryOut(
-        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], maxBlobs: Int,
+        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File],
         refusal: @escaping @Sendable () -> GateProtocol.Event?
     ) {
         run { [self] results throws(StoreError) in
             if let refusal: GateProtocol.Event = refusal() { return outbox.send(refusal, number: number) }
             // The next chunkd may have listed the images during the step, and would not know of this one.
             if results.isRepeated, outbox.hasSuccessor(number) { return }
-            try perform(request, number, files, maxBlobs, results)
+            try perform(request, number, files, results)
         } refuse: { [self] error in
             // A garbage collection asks to remove many images that are in use, and chunkd asks whether an image is here.
             // These refusals are normal, so they are not logged.
@@ -113,8 +113,7 @@ final class ImageAdmin: Sendable {
     }
 
     private func perform(
-        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], _ maxBlobs: Int,
-        _ results: StepResults
+        _ request: GateProtocol.Request, _ number: ReplyAddress, _ files: [File], _ results: StepResults
     ) throws(StoreError) {
         var opener: StoredImageOpener = self.opener
         opener.results = results
@@ -159,7 +158,7 @@ final class ImageAdmin: Sendable {
             try mounts.unmount(digest)
             outbox.send(.done(), number: number)
         case .list:
-            try reports.each { if $0.blobs.count <= maxBlobs { outbox.send(.image($0), number: number) } }
+            try reports.each { outbox.send(.image($0), number: number) }
             outbox.send(.end, number: number)
         case .verify(let handle, let first, let count):
             outbox.send(try verification.verify(handle, first: Int(first), count: Int(count)), number: number)

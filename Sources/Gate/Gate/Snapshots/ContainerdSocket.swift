@@ -13,7 +13,6 @@ enum ContainerdSocket {
         _ path: String, in runDirectory: String, kept: File?, supervisor: SupervisorClient
     ) throws(SystemError) -> File {
         if let file = kept, StreamListener.isFound(file, at: path), isRoots(path) { return file }
-        try supervisor.drop(KeptName.agentListener)
         let file = try make(path, in: runDirectory)
         try supervisor.store(KeptName.containerd, file)
         return file

@@ -36,7 +36,7 @@ final class MappedLayers: Sendable {
             for path in [root + "/mapped", base, base + "/m", plain] {
                 try Directory.create(path, mode: 0o700)
             }
-            // Earlier versions of chunksnap use this path.
+            // `clear` finds these mounts through the link.
             try Directory.link(base + "/l", to: plain)
             /// Shows `source` at `l/NAME`, above links to these entries of its mapped copy.
             func show(_ source: String, as name: String, entries: [String]) throws(SystemError) {
@@ -71,7 +71,7 @@ final class MappedLayers: Sendable {
         } catch  where error.errno == EPERM {
             throw SystemError(
                 EPERM, error.call,
-                "chunkgate still runs with the restrictions of an earlier unit; see docs/install/upgrading.md")
+                "chunkgate still runs with the restrictions of an earlier unit: drain and reboot this node")
         }
     }
 

@@ -109,7 +109,8 @@ final class SnapshotterServer: Sendable {
             isQueued = gate.admin.add { [gate] in gate.containerImages.carryOut(request, answer) }
         case .snapshotUsage(let id) where layers.links.image(of: id) != nil:
             isQueued = gate.admin.add { answer(layers.usage(of: id) ?? .refused(ENOENT, "no snapshot \(id)")) }
-        case .migrateSnapshots(let stack, let mayWait): isQueued = gate.migration.take(stack, mayWait: mayWait, answer)
+        case .migrateSnapshots(let stack, let mayWait):
+            isQueued = gate.migrations.metacopy.take(stack, mayWait: mayWait, answer)
         case .makeSnapshot, .removeSnapshot, .snapshotUsage, .listSnapshots, .mapLayers, .awaitDeletion:
             isQueued = gate.snapshots.take(request, answer)
         case .removeRecord(let process, let record): isQueued = records.take(process: process, record, answer)

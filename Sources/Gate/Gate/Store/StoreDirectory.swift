@@ -19,7 +19,7 @@ struct StoreDirectory {
     /// `<state>/gate`.
     let root: String
 
-    private static let format = "1\n"
+    private static let format = "\(storedFormat)\n"
 
     /// Opens or makes the directory. With `needsMarks`, its file system must carry pre-content marks.
     func prepare(needsMarks: Bool) throws(StoreError) {

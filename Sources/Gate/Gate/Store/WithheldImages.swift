@@ -15,22 +15,23 @@ final class WithheldImages: Sendable {
         var expectsUnlisted: Bool = false
     }
 
-    /// Takes the place of the list that 0.4.0 reads. That release cannot parse it, and so withholds every image until its
-    /// chunkd has sent a list.
+    /// The content of `gate/withheld` once chunkd has named a withheld image.
     private static let notice: [UInt8] = Array("see images/*/withheld\n".utf8)
 
     private let directory: StoreDirectory
-    private let releasedList: String
+    private let noticePath: String
     private let state: Mutex<State>
 
     init(_ directory: StoreDirectory) {
         let path: String = directory.root + "/withheld"
-        (self.directory, releasedList) = (directory, path)
+        (self.directory, noticePath) = (directory, path)
         let found: State? = tolerating("cannot read the list of withheld images") { () throws -> State in
             guard Self.mayExist(path) else { return State(listed: []) }
             let file = try File(path: path, flags: O_RDONLY | O_NOFOLLOW)
-            let isNotice: Bool = try file.contents(limit: Limits.maxManifestSize) == Self.notice
-            return State(listed: isNotice ? [] : try StoreFiles.digests(in: file), expectsUnlisted: isNotice)
+            guard try file.contents(limit: Limits.maxManifestSize) == Self.notice else {
+                return State(listed: try GateMigrations.withheldImages(listedIn: file))
+            }
+            return State(listed: [], expectsUnlisted: true)
         }
         state = Mutex(found ?? State(listed: nil))
     }
@@ -69,8 +70,8 @@ final class WithheldImages: Sendable {
                 }
             }
             // Last, since it ends the migration of a list.
-            if !new.isEmpty || Self.mayExist(releasedList) {
-                try Directory.replaceFile(releasedList, Self.notice)
+            if !new.isEmpty || Self.mayExist(noticePath) {
+                try Directory.replaceFile(noticePath, Self.notice)
                 try Self.sync(directory.root)
             }
         }

@@ -18,7 +18,6 @@ struct GateSupervisor: ~Copyable {
     private var signalLeft: Int32?
     private let signals: Signals
     private var log: SupervisorLog
-    /// Installers wait until systemd has every memory file named `chunkgate-…`, and it does not get this one.
     private let errors = SupervisorErrors(
         file: tolerating("keeper: cannot publish its error count") { try File.memory(name: "error-count") })
 
@@ -123,9 +122,9 @@ struct GateSupervisor: ~Copyable {
         while worker?.socket != nil { receive() }
         guard let worker else { return nil }
         self.worker = nil
-        if worker.hasReleased(status) { return 0 }
+        if worker.isReleasing { return 0 }
         if kept.engine.isEmpty { return 1 }
-        let cameUp = worker.cameUp(status)
+        let cameUp = worker.isReady
         if worker.wasStopRequested, !cameUp { signalLeft = SIGTERM }
         denial.workerEnded(wasReady: cameUp, hadGroups: worker.hasGroups)
         let how = status & 0x7F == 0 ? "status \(status >> 8 & 0xFF)" : "signal \(status & 0x7F)"
@@ -178,7 +177,7 @@ struct GateSupervisor: ~Copyable {
             return
         }
         worker?.hasSpoken = true
-        if let answer = carryOut(message, on: socket), worker?.saidHello == true { reply(answer, nil, on: socket) }
+        if let answer = carryOut(message, on: socket) { reply(answer, nil, on: socket) }
     }
 
     /// Carries out a message. Returns the answer; nil if it has been sent already or none is needed.
@@ -186,7 +185,7 @@ struct GateSupervisor: ~Copyable {
         let text = String(decoding: message.bytes, as: UTF8.self)
         let name = String(text.dropFirst())
         switch text {
-        case SupervisorProtocol.hello: worker?.saidHello = true
+        case SupervisorProtocol.hello: break
         case SupervisorProtocol.ready:
             worker?.isReady = true
             hasServed = true

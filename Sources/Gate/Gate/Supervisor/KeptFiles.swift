@@ -40,10 +40,7 @@ struct KeptFiles {
         if let old = files[name] {
             // A worker that takes over hands back what it was given.
             if old.isSameOpenFile(as: file) { return true }
-        } else if files.count >= SupervisorProtocol.maxKept
-            || (name.hasPrefix("group.") && files[KeptName.requests] != nil)
-        {
-            // A worker of an earlier release does not know device files, and would leave their readers waiting.
+        } else if files.count >= SupervisorProtocol.maxKept {
             return false
         }
         files[name] = file

@@ -1,7 +1,7 @@
 /// The messages between supervisor and worker: docs/internals/formats/supervisor.md.
 ///
-/// The two may be of different releases. A message that one side does not know is passed over, so neither may rely on
-/// an answer that an older release does not give.
+/// They are frozen: only a reboot replaces the supervisor, so it may be of any release. A message that one side does not
+/// know is skipped, so the worker may not rely on an answer that an older release does not give.
 enum SupervisorProtocol {
     /// Descriptor at which the worker finds its end of the pair.
     static let workerDescriptor: Int32 = 3
@@ -41,8 +41,6 @@ enum KeptName {
     static let listenerIdentity = "listener.place"
     /// The socket that containerd calls.
     static let containerd = "containerd"
-    /// The socket on which chunkd of earlier releases served containerd itself.
-    static let agentListener = "agent-listener"
     /// Reservations of chunkd's ports.
     static let ports = (0..<4).map { "port.\($0)" }
     /// The lock on the state directory. It must go with the last process that has it, so the service manager never gets

@@ -8,10 +8,8 @@ struct StartedWorker {
     /// Our end of the pair; nil once it is of no use any more.
     fileprivate(set) var socket: PacketSocket?
     var hasSpoken = false
-    /// The worker said hello: it will say when it is ready and when it releases the supervisor. Workers of earlier
-    /// releases say neither.
-    var saidHello = false
     var isReady = false
+    /// The worker has said that no mount needs the groups. Its exit status is no proof, since any program could have it.
     var isReleasing = false
     /// The worker was given the groups, so it may have read events.
     var hasGroups = false
@@ -51,21 +49,7 @@ struct StartedWorker {
     }
 
     /// Whether the worker may read or answer events, now or later.
-    var ownsEvents: Bool { hasGroups && (isReady || !saidHello) }
-
-    /// Whether the worker's end means that no mount needs the groups. Any program could end with the same status, so
-    /// that alone is not enough.
-    func hasReleased(_ status: Int32) -> Bool {
-        saidHello ? isReleasing : hasGroups && wasStopRequested && status == 0
-    }
-
-    /// Whether the worker came up. A worker of an earlier release does not say that it is ready, so it must have lived
-    /// for a while.
-    func cameUp(_ status: Int32) -> Bool {
-        if saidHello { return isReady }
-        return hasGroups
-            && (status >> 8 == SupervisorProtocol.replaceStatus || Monotonic.now.milliseconds(since: started) > 10_000)
-    }
+    var ownsEvents: Bool { hasGroups && isReady }
 }
 
 /// Starts workers. The program on disk may be gone or replaced by one that does not work. When it fails to come up a
@@ -92,13 +76,16 @@ struct WorkerStarter {
         let arguments = ["chunkgate"]
         own = try StartableProgram(
             File(path: "/proc/self/exe", flags: O_RDONLY), arguments: arguments, environment: environment)
+        disk = StartableProgram(path: try Self.installedPath(), arguments: arguments, environment: environment)
+    }
+
+    /// The path from which this process was started. Another program may be there by now.
+    static func installedPath() throws(SystemError) -> String {
         var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
         let count = try retrying("readlink", "/proc/self/exe") { readlink("/proc/self/exe", &buffer, buffer.count) }
         let shown = String(decoding: buffer[..<count].map { UInt8(bitPattern: $0) }, as: UTF8.self)
-        // The program may have been replaced since it was started.
         let gone = " (deleted)"
-        let path = shown.hasSuffix(gone) ? String(shown.dropLast(gone.count)) : shown
-        disk = StartableProgram(path: path, arguments: arguments, environment: environment)
+        return shown.hasSuffix(gone) ? String(shown.dropLast(gone.count)) : shown
     }
 
     /// Milliseconds until the next start.

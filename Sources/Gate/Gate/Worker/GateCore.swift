@@ -19,7 +19,7 @@ final class GateCore: Sendable {
     let images: ImageAdmin
     let snapshots: SnapshotDirectories
     let snapshotLayers: SnapshotLayers
-    let migration: MetacopyMigration
+    let migrations: GateMigrations
     let containerImages: SnapshotRequestHandler
     let layers: LayerAdmin
     let ports: KeptPorts
@@ -31,10 +31,8 @@ final class GateCore: Sendable {
     let epoch: UInt64
     let deadlines: DeadlineWatch
     let syncer: Syncer
-    private let oldSkeletons: OldSkeletons
     private let trimmer: CacheTrimmer
     private let kernel: KernelVerdict
-    private let unsafeMounts: UnsafeMounts
     private let supervisorErrors: SupervisorErrors
 
     /// Milliseconds before each removal of leftovers: ten minutes. An image that a power cut tore comes again
@@ -58,7 +56,6 @@ final class GateCore: Sendable {
             hasTree: engine.hasFileSystem
         ) { name, file throws(SystemError) in try supervisor.store(name, file) }
         kernel = context.kernel
-        unsafeMounts = UnsafeMounts(store: store, kernel: kernel)
         epoch = Epoch.current(root: root) + (fresh ? 1 : 0)
         deadlines = DeadlineWatch(
             ReaderDeadline(
@@ -76,8 +73,7 @@ final class GateCore: Sendable {
         layers = LayerAdmin(
             images: images, syncer: syncer, hashing: options.hashing, counters: counters, outbox: outbox, log: log)
         snapshotLayers = SnapshotLayers(images: images, log: log)
-        migration = MetacopyMigration(store.directory, log: log)
-        oldSkeletons = OldSkeletons(store.directory, trash: snapshots.trash)
+        migrations = GateMigrations(store.directory, trash: snapshots.trash, log: log)
         containerImages = SnapshotRequestHandler(
             images: images, layers: snapshotLayers, outbox: outbox, log: log)
     }
@@ -89,7 +85,6 @@ final class GateCore: Sendable {
         try trimmer.start(blobs: blobs, syncer: syncer)
         try fills.start()
         try snapshots.start()
-        try migration.start()
         try admin.start()
         try images.builds.start()
         try images.cleanups.start()
@@ -112,21 +107,16 @@ final class GateCore: Sendable {
             images.mounts.revive(isFresh: isFresh)
             snapshotLayers.load()
         }
-        if oldSkeletons.find() { migration.forgetMarks() }
+        try migrations.start()
         try Thread.start("upkeep") { [self] in
             let never = Monitor(())
             while true {
                 _ = never.wait(until: Monotonic.now.adding(milliseconds: Self.upkeepInterval)) { _ -> Bool? in nil }
                 snapshots.mapped.removeExpired()
                 snapshotLayers.maintain()
-                oldSkeletons.removeUnused()
+                migrations.maintain()
                 Heap.trim()
             }
-        }
-        if case let count = unsafeMounts.count(), count > 0 {
-            log.log(
-                .error, "images are mounted in a way that is unsafe on this kernel: drain the node and reboot it",
-                ["images": "\(count)"])
         }
         try AgentServer(listener: listener, allowed: allowed, gate: self).start()
     }
@@ -144,7 +134,6 @@ final class GateCore: Sendable {
         out[.deviceFiles] = engine.way.rawValue
         out[.engineReason] = EngineChoice.reason(needsMarks: engine.needsMarks, options, kernel).rawValue
         out[.kernelDefect] = kernel.defect?.rawValue ?? 0
-        out[.unsafeMounts] = UInt64(unsafeMounts.count())
         out[.indexerAuthorities] = UInt64(layers.authorityCount)
         out[.toleratedErrors] = ToleratedErrors.count + supervisorErrors.count
         out[.snapshotTrash] = UInt64(snapshots.waitingForDeletion)

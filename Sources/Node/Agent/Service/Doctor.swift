@@ -49,7 +49,7 @@ struct Doctor {
             if let check = KernelDoctor.fuseCheck(counters, release: HostSystem.release) { checks.append(check) }
         }
         checks.append(await completionCheck())
-        if let check = snapshotCheck() { checks.append(check) }
+        if let damage = snapshots.ledgerDamage { checks.append(ledgerCheck(damage)) }
         if counters != nil { checks.append(await outageCheck()) }
         if let cluster { checks += ClusterDoctor.checks(cluster.peers(), denied: cluster.deniedCount) }
         if isHolder, let holders: HolderSelection = cluster?.retention.selection() {
@@ -183,18 +183,6 @@ struct Doctor {
             : DoctorCheck(
                 name: "snapshots", status: .fail, found: found + "snapshots are lost, so some containers cannot start",
                 advice: "reboot the node, which repairs it, and then delete what remains of \(aside)*" + Self.seeDamage)
-    }
-
-    private func snapshotCheck() -> DoctorCheck? {
-        let images: [String] = snapshots.mislabelledImages
-        // Recovery from a loss removes all images, mislabelled ones too.
-        if let damage = snapshots.ledgerDamage, images.isEmpty || !damage.isComplete { return ledgerCheck(damage) }
-        guard !images.isEmpty else { return nil }
-        return DoctorCheck(
-            name: "snapshots", status: .fail,
-            found: "mislabelled images have taken the names of other images' layers: " + images.joined(separator: ", "),
-            advice: "running containers may have their files: drain the node, run crictl rmi --prune, and uncordon it; "
-                + "see docs/operate/troubleshooting.md, Mislabelled images")
     }
 
     private func outageCheck() async -> DoctorCheck {

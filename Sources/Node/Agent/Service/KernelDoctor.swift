@@ -17,11 +17,6 @@ enum KernelDoctor {
         }
         let found: String = "\(defect.summary); the engine is \(EngineName(counters: counters).rawValue)"
         let fix: String = defect.fixedIn.map { "\($0) fixes it" } ?? "a reload of chunkgate repeats the test"
-        if let mounts = counters[.unsafeMounts], mounts > 0 {
-            return check(
-                .fail, found + "; \(mounts) images are still mounted that way, and their readers can get zeros",
-                "drain the node and reboot it; \(fix); see docs/operate/troubleshooting.md, Unsafe mounts")
-        }
         guard counters[.deviceFiles] == GateProtocol.ReadWay.events.rawValue else {
             return check(.warn, found, "chunkgate avoids the defect, so reads are correct but can be slower; \(fix)")
         }
@@ -73,13 +68,5 @@ enum KernelDoctor {
             name: "fuse defects", status: .warn, found: "judging by its version, " + found.joined(separator: ", and "),
             advice: "unless this kernel has the fixes backported, upgrade to Linux 6.1.160, 6.12.111 or 7.3, or set "
                 + "gate.engine to loop; see docs/install/kernels.md")
-    }
-
-    /// A defect that chunkgate avoids does not make the node unhealthy.
-    static func problems(_ counters: [GateProtocol.Counter: UInt64]) -> [HealthProblem] {
-        guard counters[.unsafeMounts] ?? 0 > 0 else { return [] }
-        return [
-            HealthProblem(code: "unsafe_mounts", message: "mounts can return zeros on this kernel: see chunkctl doctor")
-        ]
     }
 }

@@ -123,18 +123,17 @@ final class NodeStatus: Sendable {
         // The shares of other holders are no saving.
         var used: StatReply = reply
         used.images.removeAll { $0.retained == true }
-        reply = summarized(reply, preheat, adding: KernelDoctor.problems(counters))
+        reply = summarized(reply, preheat)
         reply.traffic = traffic(used)
         return reply
     }
 
-    private func summarized(_ stat: StatReply, _ preheat: PreheatReport, adding more: [HealthProblem] = []) -> StatReply
-    {
+    private func summarized(_ stat: StatReply, _ preheat: PreheatReport) -> StatReply {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
         reply.downloads = images.downloads.all
         (reply.recentPulls, reply.registryOutages) = (metrics.pulls.all, metrics.reportedOutages)
-        reply.problems = stat.derivedProblems + more + problems(preheat)
+        reply.problems = stat.derivedProblems + problems(preheat)
         return reply
     }
 
@@ -161,9 +160,6 @@ final class NodeStatus: Sendable {
         }
         if metrics.snapshots.ledgerDamage?.isComplete == false {
             add("snapshots_damaged", "the snapshot database is damaged and containers may fail: see chunkctl doctor")
-        }
-        if !metrics.snapshots.mislabelledImages.isEmpty {
-            add("image_mislabelled", "an image has taken the name of another's layers: see chunkctl doctor")
         }
         for problem in cluster?.problems() ?? [] { add(problem.reason, "\(problem.found): see chunkctl doctor") }
         if let error = preheat.error { add("preheat_list_invalid", error) }

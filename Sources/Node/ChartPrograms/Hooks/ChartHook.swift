@@ -1,3 +1,4 @@
+import ChunkCore
 import LinuxSystem
 import HTTPTransfer
 import Kubernetes
@@ -6,7 +7,8 @@ import Settings
 /// `chart-hook`: the jobs of the chart's hooks. DAEMONSET lists DaemonSets in NAMESPACE; the selector of the first
 /// matches the pods of all. Helm's `--timeout` bounds each job.
 ///
-/// - `pulled`, before an upgrade or rollback: checks CONFIGURATION, and waits until the pods have pulled their image.
+/// - `pulled`, before an upgrade or rollback: checks CONFIGURATION and the installed release, and waits until the pods
+///   have pulled their image.
 ///   The nodes that match MIRROR_NODES, a label selector, then leave if they are not mirror-only yet.
 ///   If REGISTRY_ACCESS is `false`, the nodes that still have that access complete their images.
 ///   Last, it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
@@ -82,9 +84,19 @@ struct ChartHook: Sendable {
         }
     }
 
+    /// Each node's installer refuses such an upgrade too, but only after the node has lost its agent's pod.
+    private func checkRelease(of name: String) async throws {
+        guard let set = try await existingDaemonSet(name), !set.isMirrorOnly,
+            let version = set.metadata.labels?["app.kubernetes.io/version"],
+            let refusal = ReleaseNumber(version)?.upgradeRefusal
+        else { return }
+        throw ProgramError("\(refusal). Nothing was replaced", exitStatus: 2)
+    }
+
     private func prepare() async throws {
         try checkConfiguration()
         let agents = pod.words("AGENTS").map(KubernetesClient.escaped)
+        for name in agents { try await checkRelease(of: name) }
         // The uninstaller outlives an interrupted Helm, and would patch again if its pod were replaced.
         if let first = agents.first { await delete("\(jobsPath)/\(first)-leave") }
         let skipped = try await wait(for: .pulled, to: "pull the image").filter { $0.value != .unschedulable }

@@ -178,11 +178,6 @@ final class HostMachine: Machine {
         case .reload(let unit): try Systemd(files).run(.reload, unit)
         case .stop(let unit): try stop(unit)
         case .stopGate(let refusal): try await stopGate(otherwise: refusal)
-        case .restartGate:
-            log.say(
-                try await GateRestart(files: files, program: desired.paths.program("chunkgate")).run()
-                    ? "chunkgate was restarted to get the capabilities for user namespaces"
-                    : "chunkgate cannot be restarted safely: reboot this node before it runs pods with user namespaces")
         case .awaitGate: try await awaitGate()
         case .requireQuiet(let forgets): return try await requireQuiet(forgetsOtherwise: forgets)
         case .restartContainerd(let purpose): return try await restartContainerd(purpose)

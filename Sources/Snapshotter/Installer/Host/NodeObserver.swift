@@ -1,3 +1,4 @@
+internal import ChunkCore
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
@@ -24,6 +25,7 @@ struct NodeObserver {
         node.enforcesSELinux = files.text("/sys/fs/selinux/enforce")?.words == ["1"]
         node.directoryProblem = directoryProblem
         node.leaseAge = leaseAge
+        node.storedFormat = files.text(desired.stateDirectory + "/gate/FORMAT")?.words.first.flatMap { Int($0) }
         if files.kind("/bin/sh") == nil { node.defect = "this node has no shell" }
         if desired.action != .prepareImage, files.kind("/run/systemd/system") == nil {
             node.defect = "this node is not run by systemd, which chunkgate needs to outlive its pod"
@@ -40,6 +42,12 @@ struct NodeObserver {
             ToleratedErrors.note("cannot read the lease", error)
             return 0
         }
+    }
+
+    /// Nil if the program is missing or damaged, which the installation repairs.
+    private var installedRelease: ReleaseNumber? {
+        let run = try? files.run([desired.paths.program("chunkgate"), "--version"], seconds: 10)
+        return run.flatMap { ReleaseNumber($0.output) }
     }
 
     private var closedDirectory: String? {
@@ -77,7 +85,7 @@ struct NodeObserver {
         }
         if node.activeUnits.contains(Units.gate), let pid = try systemd.mainPID(of: Units.gate) {
             node.gateCommand = files.strings(of: pid, "cmdline")
-            node.gateLacksCapabilities = GateRestart.lacksCapabilities(pid, files)
+            if node.release.newPrograms.contains("chunkgate") { node.gateRelease = installedRelease }
             node.storage.isGateDisplaced =
                 node.gateCommand.flag("state-dir").map { isDisplaced(gate: pid, state: $0) } ?? false
         }

@@ -7,8 +7,6 @@ final class Standby {
     /// Longer than the replacement of a pod, and well below the default of `gate.agentAwayDeadline`.
     private static let delayMilliseconds: Int = 45_000
     private static let configuration: String = "/etc/chunkd/config.yaml"
-    /// The major and minor version of the first release with a standby agent.
-    private static let firstRelease: [Int] = [0, 4]
 
     private let desired: DesiredState
     private let files: NodeFiles
@@ -81,7 +79,6 @@ final class Standby {
         if !isCurrent { try files.write(root + Paths.agentFiles, list) }
     }
 
-    /// The monitor is stopped last, since it may be the caller.
     func remove() throws {
         guard files.exists(Paths.unit(Units.standby)) else { return }
         try stopAgent()
@@ -123,16 +120,5 @@ final class Standby {
             }
             try await Task.sleep(for: .seconds(1))
         }
-        // After a rollback, no installer would stop or remove the standby agent.
-        if try !Self.isManaged(by: Subprocess([program, "--version"]).output) { try remove() }
-    }
-
-    /// Whether the installer of a release knows the standby agent.
-    /// - Parameter version: the output of `chunksnap --version`, which has had one form in all releases.
-    static func isManaged(by version: String) -> Bool {
-        let words: [String] = version.words
-        guard words.count == 2, words[0] == "chunksnap" else { return false }
-        let numbers: [Int] = words[1].split { !$0.isNumber }.compactMap { Int($0) }
-        return !numbers.lexicographicallyPrecedes(firstRelease)
     }
 }

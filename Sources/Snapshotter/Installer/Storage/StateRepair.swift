@@ -38,14 +38,9 @@ final class StateRepair {
 
     private func inventory(checksData: Bool) async throws -> [InventoryEntry] {
         let request = WireListRequest.with { $0.filters = checksData ? [InventoryEntry.dataFilter] : [] }
-        do {
-            let messages: [WireInfoMessage] = try await snapshotter(seconds: checksData ? 300 : 30)
-                .stream(InventoryEntry.method, request)
-            return messages.compactMap { InventoryEntry($0.info) }
-        } catch let error as RPCError where error.code == .unimplemented {
-            // That of an earlier release, which an invalid configuration has kept running.
-            return []
-        }
+        let messages: [WireInfoMessage] = try await snapshotter(seconds: checksData ? 300 : 30)
+            .stream(InventoryEntry.method, request)
+        return messages.compactMap { InventoryEntry($0.info) }
     }
 
     private func attempt(_ runtime: Node.Runtime) async throws {

@@ -60,7 +60,6 @@ struct AgentClient: Sendable {
     private func send(_ request: ContainerPullRequest, until deadline: NIODeadline) async throws -> Answer {
         let response: ControlSocket.Response = try await socket.post(
             request, to: "/v1/container-pulls", until: deadline)
-        if response.status == 404 { return try await pollLegacyAgent(request, until: deadline) }
         guard response.status == 200 else {
             return .undecided("chunkd returned status \(response.status): see its log")
         }

@@ -9,9 +9,9 @@ package struct PullReporter: Sendable {
 
     package init(controlSocket: String) { socket = ControlSocket(path: controlSocket, connectLimit: .zero) }
 
-    /// Throws if the image should be sent again. That would not help with an invalid reference, or an older chunkd.
+    /// Throws if the image should be sent again. That would not help with an invalid reference.
     package func send(_ image: PulledImages.Image) async throws {
         let status: UInt = try await socket.post(image, to: "/v1/pulled-images", until: .now() + .seconds(30)).status
-        guard [200, 400, 404].contains(status) else { throw Refusal(description: "chunkd returned status \(status)") }
+        guard [200, 400].contains(status) else { throw Refusal(description: "chunkd returned status \(status)") }
     }
 }

@@ -6,7 +6,7 @@ internal import LinuxSystem
 enum LedgerFile {
     /// - Parameter firstID: the first number for a new or rebuilt ledger. Above 1, directories exist already.
     static func at(_ path: String, firstID: UInt64) -> DatabaseFile {
-        var file = DatabaseFile(path, label: "snapshots", migrator(firstID))
+        var file = DatabaseFile(path, label: "snapshots", LedgerMigrations.migrator(firstID: firstID))
         file.tables = [SalvagedTable("snapshot"), SalvagedTable("label", key: "snapshot")]
         file.isDurable = true
         file.isExpected = firstID > 1
@@ -72,45 +72,5 @@ enum LedgerFile {
                 INSERT OR IGNORE INTO label
                     SELECT id, 'containerd.io/snapshot.ref', name FROM snapshot WHERE image IS NOT NULL
                 """)
-    }
-
-    private static func migrator(_ firstID: UInt64) -> DatabaseMigrator {
-        var migrator = DatabaseMigrator()
-        migrator.registerMigration("1") { database in
-            try database.create(table: "snapshot") { table in
-                table.autoIncrementedPrimaryKey("id")
-                table.column("name", .text).notNull().unique()
-                table.column("parent", .integer).indexed().references("snapshot", onDelete: .restrict)
-                table.column("kind", .text).notNull()
-                table.column("created", .integer).notNull()
-                table.column("updated", .integer).notNull()
-                table.column("image", .text).indexed()
-                table.column("reference", .text)
-                table.column("bytes", .integer).notNull()
-                table.column("inodes", .integer).notNull()
-            }
-            try database.create(table: "label", options: .withoutRowID) { table in
-                table.column("snapshot", .integer).notNull().references("snapshot", onDelete: .cascade)
-                table.column("key", .text).notNull()
-                table.column("value", .text).notNull()
-                table.primaryKey(["snapshot", "key"])
-            }
-            try database.create(table: "ledger") { table in table.column("firstID", .integer).notNull() }
-            try database.execute(sql: "INSERT INTO ledger VALUES (?)", arguments: [Int64(clamping: firstID)])
-            try database.execute(
-                sql: "INSERT INTO sqlite_sequence (name, seq) VALUES ('snapshot', ?)",
-                arguments: [Int64(clamping: firstID) - 1])
-        }
-        migrator.registerMigration("2") { database in
-            // Most snapshots have no parent or no image. They get no entry in these indexes, so that a change has fewer
-            // pages to sync.
-            for column in ["parent", "image"] {
-                try database.drop(index: "snapshot_on_\(column)")
-                try database.create(
-                    index: "snapshot_with_\(column)", on: "snapshot", columns: [column],
-                    condition: Column(column) != nil)
-            }
-        }
-        return migrator
     }
 }

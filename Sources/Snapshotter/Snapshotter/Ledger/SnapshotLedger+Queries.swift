@@ -64,15 +64,6 @@ extension SnapshotLedger {
         }
     }
 
-    /// The names of all snapshots that stand for native images.
-    func nativeSnapshots() async throws -> [String] {
-        try await read { database in
-            try String.fetchAll(
-                database,
-                sql: "SELECT name FROM live WHERE image IS NOT NULL AND reference NOT LIKE '% %' ORDER BY id")
-        }
-    }
-
     private static func images(
         _ database: Database, _ sql: String, _ arguments: StatementArguments
     ) throws -> [SnapshotRecord.Image] {

@@ -122,7 +122,6 @@ final class LayerReuse: Sendable {
         } catch {
             return [.busy, .timedOut].contains(error as? ControlSocket.Failure) ? .busy : .absent
         }
-        // An earlier release has no such route.
         guard let reply = ReuseReply(json: response.body) else { return .busy }
         remember(reply.keepsCredentials)
         if reply.mayHaveMissedPull { return .missed }

@@ -3,6 +3,8 @@ internal import ChunkCore
 /// The layers that containerd has recorded although they are still being fetched, and the calls that wait for them:
 /// docs/internals/formats/snapshots.md, "Pending layers". A value. Times are nanoseconds since 1970.
 struct PendingTable {
+    typealias EntryID = Int
+
     struct Key: Hashable, Sendable {
         let namespace: String
         let name: String
@@ -11,7 +13,7 @@ struct PendingTable {
     enum Phase: Equatable {
         case fetching
         /// The ledger has the layer.
-        case provided
+        case committed
         /// An attempt has failed, and containerd still has its record.
         case failed
         case removing
@@ -20,13 +22,13 @@ struct PendingTable {
     }
 
     /// What a `Stat` has to do.
-    enum Arrival: Equatable {
+    enum StatDecision: Equatable {
         /// The layer is not pending, so the ledger answers.
-        case proceed
+        case notPending
         /// The caller is not a pull, and must neither wait nor see the layer.
-        case hide
-        /// The caller waits for this entry, and then calls `leave`.
-        case wait(Int)
+        case notFound
+        /// The caller waits for this entry, and then calls `endStat`.
+        case wait(EntryID)
     }
 
     /// Whether chunkd provides the layer; false if containerd has to unpack it.
@@ -51,7 +53,7 @@ struct PendingTable {
     }
 
     /// The answers for the pulls that repeat `Prepare` after a removal.
-    private struct Verdict {
+    private struct RetryOutcome {
         let errors: [Digest: SnapshotError]
         let end: Int64
         var pulls: Int
@@ -60,17 +62,17 @@ struct PendingTable {
     private static let second: Int64 = 1_000_000_000
     /// A pull repeats a `Stat` at once. containerd's statistics repeat it after ten seconds.
     private static let repeatTime: Int64 = 3 * second
-    private static let verdictTime: Int64 = 10 * second
+    private static let retryTime: Int64 = 10 * second
     /// The lease of a pull that died keeps containerd's record for a day.
     static let failureTime: Int64 = 48 * 3600 * second
 
-    private var entries: [Int: Entry] = [:]
-    private var current: [Key: Int] = [:]
-    private var verdicts: [Key: Verdict] = [:]
-    private var lastEntry: Int = 0
+    private var entries: [EntryID: Entry] = [:]
+    private var current: [Key: EntryID] = [:]
+    private var retryOutcomes: [Key: RetryOutcome] = [:]
+    private var lastEntry: EntryID = 0
 
     func phase(of key: Key) -> Phase? { current[key].map(phase) }
-    func phase(of entry: Int) -> Phase { entries[entry]?.phase ?? .removed }
+    func phase(of entry: EntryID) -> Phase { entries[entry]?.phase ?? .removed }
     /// What containerd finds when it looks for the layer.
     func record(of key: Key) -> SnapshotRecord? { current[key].flatMap { entries[$0]?.record } }
     var isEmpty: Bool { entries.isEmpty }
@@ -88,8 +90,8 @@ struct PendingTable {
         where entry.phase == .failed && record.created - entry.since > Self.failureTime {
             close(number, as: .removed)
         }
-        if let old: Int = current[key], phase(of: old) != .fetching { close(old, as: .removed) }
-        let number: Int =
+        if let old = current[key], phase(of: old) != .fetching { close(old, as: .removed) }
+        let number =
             current[key] ?? insert(Entry(key: key, record: record, since: record.created, phase: .fetching))
         entries[number]?.attempts.insert(attempt)
         guard !hasLease else { return }
@@ -101,11 +103,11 @@ struct PendingTable {
     /// So is one failure: its pull must not wait for another image, which may be false or abandoned.
     /// - Returns: the attempts that are no longer needed; nil unless this one has ended the wait for a pending layer.
     mutating func end(attempt: Int, of manifest: Digest, at key: Key, _ outcome: Outcome) -> Set<Int>? {
-        guard let number: Int = current[key], let entry: Entry = entries[number], entry.phase != .removing else {
+        guard let number = current[key], let entry: Entry = entries[number], entry.phase != .removing else {
             return nil
         }
         if outcome == .success(true) {
-            close(number, as: .provided)
+            close(number, as: .committed)
         } else {
             guard entry.attempts.contains(attempt) else { return nil }
             if case .failure(let error) = outcome { entries[number]?.errors[manifest] = error }
@@ -117,36 +119,36 @@ struct PendingTable {
 
     /// The answer to a `Prepare` that follows a removal; nil for any other. containerd tries only three times, so
     /// a pull that merely waited for another's attempt also unpacks the layer.
-    mutating func takeVerdict(for manifest: Digest, at key: Key, now: Int64) -> Outcome? {
-        verdicts = verdicts.filter { $0.value.pulls > 0 && now <= $0.value.end }
-        guard let verdict: Verdict = verdicts[key] else { return nil }
-        verdicts[key]?.pulls -= 1
-        return verdict.errors[manifest].map(Outcome.failure) ?? .success(false)
+    mutating func takeRetryOutcome(for manifest: Digest, at key: Key, now: Int64) -> Outcome? {
+        retryOutcomes = retryOutcomes.filter { $0.value.pulls > 0 && now <= $0.value.end }
+        guard let retry: RetryOutcome = retryOutcomes[key] else { return nil }
+        retryOutcomes[key]?.pulls -= 1
+        return retry.errors[manifest].map(Outcome.failure) ?? .success(false)
     }
 
     // MARK: - Waiting
 
-    mutating func arrive(at key: Key, hasLease: Bool, now: Int64) -> Arrival {
-        guard let number: Int = current[key], var entry: Entry = entries[number] else { return .proceed }
+    mutating func beginStat(at key: Key, hasLease: Bool, now: Int64) -> StatDecision {
+        guard let number = current[key], var entry: Entry = entries[number] else { return .notPending }
         defer { entries[number] = entry }
         if now - entry.hidden.time > Self.repeatTime { entry.hidden.count = 0 }
         if !hasLease, entry.announced > 0 {
             entry.announced -= 1
         } else if !hasLease, entry.phase == .fetching, entry.hidden.count < entry.maxHidden {
             entry.hidden = (entry.hidden.count + 1, now)
-            return .hide
+            return .notFound
         }
         entry.waiters += 1
         return .wait(number)
     }
 
     /// The attempts to stop when a waiter's pull is cancelled: all if it is the only one, and otherwise nil.
-    func attemptsOfLastWaiter(_ number: Int) -> Set<Int>? {
+    func attemptsOfLastWaiter(_ number: EntryID) -> Set<Int>? {
         entries[number].flatMap { $0.waiters == 1 && $0.announced == 0 ? $0.attempts : nil }
     }
 
     /// Gives a layer up if this is its only attempt, and no `Stat` waits for it. Returns whether it did.
-    mutating func abandon(attempt: Int, at key: Key) -> Bool {
+    mutating func failIfUnawaited(attempt: Int, at key: Key) -> Bool {
         guard let number = current[key], entries[number]?.attempts == [attempt], entries[number]?.waiters == 0 else {
             return false
         }
@@ -154,7 +156,7 @@ struct PendingTable {
         return true
     }
 
-    mutating func leave(_ number: Int) {
+    mutating func endStat(_ number: EntryID) {
         entries[number]?.waiters -= 1
         dropIfUnused(number)
     }
@@ -162,37 +164,37 @@ struct PendingTable {
     // MARK: - Removing
 
     /// Whether the caller has to remove containerd's record. Only a `Stat` proves that containerd has written it.
-    mutating func beginRemoval(_ number: Int) -> Bool {
+    mutating func beginRemoval(_ number: EntryID) -> Bool {
         guard phase(of: number) == .failed else { return false }
         entries[number]?.phase = .removing
         return true
     }
 
-    /// - Parameter isAbandoned: the pull was cancelled, so it will not ask again.
-    mutating func endRemoval(_ number: Int, hasSucceeded: Bool, isAbandoned: Bool, now: Int64) {
+    /// - Parameter isCanceled: the pull was cancelled, so it will not ask again.
+    mutating func endRemoval(_ number: EntryID, hasSucceeded: Bool, isCanceled: Bool, now: Int64) {
         guard let entry: Entry = entries[number], entry.phase == .removing else { return }
         // The outcome of a cancelled attempt says nothing about the next one.
-        if isAbandoned { entries[number]?.record = nil }
+        if isCanceled { entries[number]?.record = nil }
         guard hasSucceeded else {
             entries[number]?.phase = .failed
             return
         }
-        if entry.record != nil, !isAbandoned {
-            verdicts[entry.key] = Verdict(
-                errors: entry.errors, end: now + Self.verdictTime, pulls: entry.waiters + entry.announced)
+        if entry.record != nil, !isCanceled {
+            retryOutcomes[entry.key] = RetryOutcome(
+                errors: entry.errors, end: now + Self.retryTime, pulls: entry.waiters + entry.announced)
         }
         close(number, as: .removed)
     }
 
     @discardableResult
-    private mutating func insert(_ entry: Entry) -> Int {
+    private mutating func insert(_ entry: Entry) -> EntryID {
         lastEntry += 1
         entries[lastEntry] = entry
         current[entry.key] = lastEntry
         return lastEntry
     }
 
-    private mutating func close(_ number: Int, as phase: Phase) {
+    private mutating func close(_ number: EntryID, as phase: Phase) {
         guard let key: Key = entries[number]?.key else { return }
         assert(current[key] == number)
         current[key] = nil
@@ -200,7 +202,7 @@ struct PendingTable {
         dropIfUnused(number)
     }
 
-    private mutating func dropIfUnused(_ number: Int) {
+    private mutating func dropIfUnused(_ number: EntryID) {
         guard let entry: Entry = entries[number], entry.waiters == 0, current[entry.key] != number else { return }
         entries[number] = nil
     }
