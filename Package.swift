@@ -300,7 +300,7 @@ let package = Package(
             [
                 "AgentTelemetry", "Buckets", "ChunkCore", "Cluster", "Concurrency", "ControlAPI", "HTTPServing",
                 "Issuer",
-                "LazyIndex", "LinuxSystem", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry",
+                "LazyIndex", "LinuxSystem", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Telemetry",
                 logging,
             ]),
         ours(
@@ -523,7 +523,7 @@ let package = Package(
                 "Images", "Integrity", "LinuxSystem", "Mirror", "OCISpec", "PeerNetwork", "PeerTestSupport",
                 "Prefetching", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
-        tests("IndexerTests", ["ChunkCore", "Indexer", "Integrity", "LazyIndex", "OCISpec", "PeerNetwork"]),
+        tests("IndexerTests", ["Indexer"]),
         tests("InstallerTests", ["ChunkCore", "Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
         tests("IntegrityTests", ["ChunkCore", "Integrity"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),

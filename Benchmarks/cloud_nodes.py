@@ -49,7 +49,7 @@ HOSTS_FOR_AGENT = Path(rig.WORK, "hosts-for-agent")
 WITHOUT_INDEXER = "\n".join(f"{name}: {json.dumps(value)}" for name, value in {
     "gate": {"agentAwayDeadline": "10m"}, "mirror": {"enabled": True, "registries": "*", "quota": "2GiB"},
     "hostsDir": str(HOSTS_FOR_AGENT), "credentials": {"fromPulls": "disk"}}.items())
-CHART_SETTINGS = f"{WITHOUT_INDEXER}\nindexer: {json.dumps({'store': 'cluster', 'address': '10.77.0.2:4713'})}"
+CHART_SETTINGS = f"{WITHOUT_INDEXER}\nindexer: {json.dumps({'address': '10.77.0.2:4713'})}"
 
 
 @functools.cache
@@ -122,5 +122,5 @@ class CloudRuntime(Runtime):
 def start_indexer(testbed: Testbed) -> int:
     """Returns its process ID. The gates trust it from then on, and no longer the pipeline's signer."""
     shutil.copyfile(testbed.node_directory(1) / "tls/ca.crt", testbed.directory / "pki/ca.crt")
-    testbed.run(SCRIPTS / "indexer", "start", "cluster")
+    testbed.run(SCRIPTS / "indexer", "start")
     return int((testbed.directory / "indexer.pid").read_text())

@@ -247,8 +247,8 @@ start_snapshotter() {
 connected() { control "$1" stat -o json | jq -e .gateConnected; }
 # Pods' own images (cluster/containerd) are unpacked, as those of registry.k8s.io are elsewhere.
 begin_agent() {
-    started_in "n$1/agent" "$PREFIX-n$1" "$PROGRAMS/chunkd" --config "$(node_directory "$1")/config.yaml" \
-        --snapshotter-unpacked "$REGISTRY/chunkd/*"
+    started_in "n$1/agent" "$PREFIX-n$1" env "CHUNKD_SNAPSHOTTER_UNPACKED=$REGISTRY/chunkd/*" \
+        "$PROGRAMS/chunkd" --config "$(node_directory "$1")/config.yaml"
 }
 await_agent() { until_true 20 "chunkd of node $1 does not reach chunkgate" connected "$1"; }
 start_agent() {

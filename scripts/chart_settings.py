@@ -123,10 +123,13 @@ def rules_text() -> str:
     for key in described["settings"]:
         if (form := key["form"].removesuffix(" or auto")) in BEYOND:
             settings[key["key"]] |= limits(key, form)
+    for key in described["removedSettings"]:
+        # No text matches this pattern.
+        settings[key["key"]] = {"pattern": r"[^\s\S]", "expected": f"no value (this setting was removed; {key['advice']})"}
     sections: dict[str, Json] = {
         "settings": settings,
         "registryKeys": {key["key"]: rule(key) for key in described["registryKeys"]},
-        "variables": {key["variable"]: key["key"] for key in described["settings"]},
+        "variables": {key["variable"]: key["key"] for key in described["settings"] + described["removedSettings"]},
         "units": SIZE_UNITS | TIME_UNITS,
     }
     parts = [f'  "{name}": {{\n' + ",\n".join(f'    "{key}": {json.dumps(value, ensure_ascii=False)}' for key, value in section.items())
@@ -176,12 +179,15 @@ def schema_text() -> str:
     """charts/chunkd/values.schema.json, in which the values that become settings are replaced."""
     described = programs.description()
     top = section({})
-    for key in described["settings"]:
-        *parents, name = key["key"].split(".")
+    schemas = {key["key"]: {**key_schema(key), "description": key["description"]} for key in described["settings"]}
+    # The templates refuse these, because Helm would not say what to do instead.
+    schemas |= {key["key"]: {"description": f"Removed; {key['advice']}."} for key in described["removedSettings"]}
+    for path, leaf in schemas.items():
+        *parents, name = path.split(".")
         node = top
         for parent in parents:
             node = node["properties"].setdefault(parent, section({}))
-        node["properties"][name] = {**key_schema(key), "description": key["description"]}
+        node["properties"][name] = leaf
     entry = {key["key"]: {**key_schema(key), "description": key["description"]} for key in described["registryKeys"]}
     top["properties"]["registries"] = {"type": "object", "additionalProperties": section(entry)}
 

@@ -24,9 +24,11 @@ def code(text: str) -> str:
 def settings() -> str:
     groups: dict[str, list[Json]] = {}
     for setting in programs.description()["settings"]:
+        if setting["isSetByChart"]:
+            continue
         section, dot, _ = setting["key"].partition(".")
         groups.setdefault(section if dot else "Top level", []).append(setting)
-    head = ["Key", "Type", "Default", "Description", "Applied on", "Variable and flag"]
+    head = ["Key", "Type", "Default", "Description", "Applied on", "Variable"]
     return "\n\n".join(
         f"### {section}\n\n"
         + table(
@@ -38,7 +40,7 @@ def settings() -> str:
                     code(setting["default"]),
                     setting["description"],
                     "reload" if setting["isReloaded"] else "restart",
-                    f"`{setting['variable']}`, `{setting['flag']}`",
+                    code(setting["variable"]),
                 ]
                 for setting in members
             ),

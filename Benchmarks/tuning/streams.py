@@ -40,6 +40,18 @@ def check_content(bench: Bench, path: Path) -> None:
     rig.run("cmp", path, bench.storage.data_file(bench.storage.layer("raw", ".blob.")))
 
 
+class HashingNode(rig.Node):
+    """Its chunkgate has the option --hashing."""
+
+    def __init__(self, host: str, hashing: str) -> None:
+        self.hashing = hashing
+        super().__init__([host])
+
+    def command(self, program: str, *arguments: object) -> list[str]:
+        options = ["--hashing", self.hashing] if program == "chunkgate" else []
+        return list(super().command(program, *arguments, *options))
+
+
 def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str = "raw", settle_seconds: int = 0,
               hashing: str = "auto") -> Run:
     """A new node mounts the image, which is not timed, and reads it. CPU time counts until the data is durable.
@@ -48,7 +60,7 @@ def cold_read(bench: Bench, registry: ShapedRegistry, way: str, compression: str
     """
     image = bench.large_file(compression)
     program("large_reader")
-    with rig.Node([registry.host], [f"gate.hashing: {hashing}"]) as node:
+    with HashingNode(registry.host, hashing) as node:
         # Before the mount, which starts the countdown to hydration.
         usage.prepare(image.blobs, MEMORY)
         usage.back_large_pages(MEMORY)
@@ -114,7 +126,7 @@ def unguarded_mount(bench: Bench) -> Iterator[tuple[Path, Path]]:
     try:
         new = set(Path("/sys/class/bdi").glob("erofs-*")) - before
         if len(new) == 1:
-            # The default of gate.readAhead.
+            # The default of chunkgate's --read-ahead.
             (new.pop() / "read_ahead_kb").write_text("512")
         yield device, target / "data"
     finally:

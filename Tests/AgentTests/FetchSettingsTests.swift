@@ -19,12 +19,9 @@ import Testing
         #expect([limits.demandRanges, limits.speculativeRanges, limits.maxRegistryRanges] == [8, 3, 4])
     }
 
-    @Test(arguments: [64, 256, 2048])
-    func memoryBoundsTheArenaAndTheRequests(mebibytes: Int) {
-        var settings = AgentSettings.defaults
-        settings.fetch.memoryBytes = UInt64(mebibytes) << 20
-        let fetching = FetchEngine.Settings(settings)
-        #expect(fetching.slots.bytes == mebibytes << 19 && fetching.limits.maxRanges == mebibytes / 4)
+    @Test func memoryBoundsTheArenaAndTheRequests() {
+        let fetching = FetchEngine.Settings(.defaults)
+        #expect(fetching.slots.bytes == 128 << 20 && fetching.limits.maxRanges == 64)
         #expect(fetching.limits.maxRanges <= fetching.slots.sourceSlots && fetching.slots.slots <= 1024)
     }
 }

@@ -17,12 +17,14 @@ import Testing
         let version = try chunkd("--version")
         #expect(version.status == 0 && version.text.hasPrefix("chunkd "))
         let help = try chunkd("--help")
-        #expect(help.status == 0 && help.text.contains("--fetch-range-max") && help.text.contains("EXAMPLES"))
+        #expect(help.status == 0 && help.text.contains("--config") && help.text.contains("EXAMPLES"))
     }
 
     @Test func wrongSettingsAreStatus2WithTheirKey() throws {
-        let unit = try chunkd("--fetch-range-max", "8")
-        #expect(unit.status == 2 && unit.errors.contains("fetch.rangeMax"))
+        let unit = try Command("env", ["CHUNKD_QUOTA_HIGH_WATER=8", Programs.path("chunkd")]).run()
+        #expect(unit.status == 2 && unit.errors.contains("quota.highWater"))
+        let flag = try chunkd("--log-level", "debug")
+        #expect(flag.status == 2 && flag.errors.contains("set log.level in the configuration file"))
         let unknown = try chunkd("--no-such-setting", "1")
         #expect(unknown.status == 2 && unknown.errors.contains("--no-such-setting"))
         let file = try chunkd("--config", "/nowhere/chunkd.yaml")
@@ -47,10 +49,11 @@ import Testing
             let state = "\(directory.path)/\(name)"
             // A control socket of its own, in a directory made by the program.
             return try ProcessFixture(
-                [
-                    Programs.path("chunkd"), "--user", user, "--state-dir", state, "--run-dir", "\(state)-run",
-                    "--gate-socket", run + "/gate.sock", "--metrics-address", "off",
-                ] + more, logFile: "\(state).log")
+                [Programs.path("chunkd"), "--user", user] + more,
+                environment: [
+                    "CHUNKD_STATE_DIR": state, "CHUNKD_RUN_DIR": run, "CHUNKD_METRICS_ADDRESS": "off",
+                    "CHUNKD_CONTROL_SOCKET": state + "/agent/control.sock",
+                ], logFile: "\(state).log")
         }
     }
 

@@ -19,7 +19,7 @@ import Testing
             """
         try Directory.replaceFile(pod + "/config.yaml", Array(text.utf8))
         try Directory.replaceFile(pod + "/password", Array("secret".utf8))
-        let original: AgentSettings = try SettingsLoader(arguments: ["--config", pod + "/config.yaml"]).load()
+        let original: AgentSettings = try SettingsLoader(file: pod + "/config.yaml").load()
         let environment = ["https_proxy": "proxy:1", "HF_TOKEN_PATH": pod + "/password", "POD_UID": "1"]
         if !hasRebooted { try StandbySettings(original, environment: environment).save(in: directory.path) }
         try Directory.removeFlat(pod)

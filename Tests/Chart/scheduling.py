@@ -90,7 +90,8 @@ def check_persistence() -> None:
         mounted = {mount["mountPath"]: volumes[mount["name"]] for mount in container["volumeMounts"]}
         expect(mounted["/var/lib/chunkd"].get("persistentVolumeClaim") == {"claimName": claim[1]}, "the cache is not on the claim")
         is_in_memory = mounted["/etc/chunkd/signer"]["emptyDir"]["medium"] == "Memory"
-        expect(is_in_memory and "--indexer-key-file=/etc/chunkd/signer/tls.key" in container["command"], "the key outlives the pod")
+        key = {"name": "CHUNKD_INDEXER_KEY_FILE", "value": "/etc/chunkd/signer/tls.key"}
+        expect(is_in_memory and key in container["env"], "the key outlives the pod")
 
 
 def check_distrusted_keys() -> None:

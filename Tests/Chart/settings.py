@@ -17,15 +17,14 @@ Json = dict[str, Any]
 # For each form, values on both sides of its syntax and its limits.
 VALUES: dict[str, list[Any]] = {
     "quota.highWater": [0, 50, "50", "50GB", "50Gi", "1.5 GiB", "1.5B", "1PiB", "1025TiB"],
-    "fetch.memory": [0, "64Mi", "67108863B", "2GiB"],
+    "mirror.quota": [0, "64Mi", "67108863B", "2GiB"],
     "readAhead.windowMax": ["auto", "2Gi"],
     "limits.download": ["1Mi/s", "1023KiB/s", "1MiB", "Unlimited"],
     "hydrate.rate": [0, "0MiB/s", "auto", "AUTO"],
     "gate.deadline": [30, "999ms", "59m 60s", "1h1us", "5s "],
-    "fetch.deadline": ["29.999s", "0.5m"],
+    "fetch.deadline": ["20s"],
     "cluster.tagFallback": ["30d", "721h"],
-    "gate.shards": [0, "32", 33],
-    "fetch.parallel": ["auto", "257"],
+    "fetch.parallel": ["auto", 0, "256", 257],
     "quota.minFree": ["90%", "30", "30 %", 91],
     "log.level": ["WARN", "loud"],
     "stateDir": ["", "data"],
@@ -36,7 +35,6 @@ VALUES: dict[str, list[Any]] = {
     "mirror.registries": ["*, Registry.example:5000", ["https://docker.io"], ["registry"]],
     "mirror.enabled": [True],
     "mirror.only": [True],
-    "quota.lowWater": ["1GiB"],
     "proxy.https": ["http://user:word@proxy:3128", "proxy:3128"],
     "hub.endpoint": ["https://hub.example/path", "https://user@hub.example"],
     "s3.endpoints": [["https://s3.amazonaws.com", "http://*.store.example:9000"], ["store.example"], ["https://store.example/bucket"]],
@@ -65,8 +63,6 @@ VALUES: dict[str, list[Any]] = {
 }
 SETTINGS: list[Json] = [
     *({key.split(".")[0]: {key.split(".")[1]: value} if "." in key else value} for key, values in VALUES.items() for value in values),
-    {"quota": {"lowWater": "1024Mi", "highWater": "1Gi"}},
-    {"fetch": {"deadline": "1m"}, "gate": {"deadline": "61s"}},
     {"mirror": {"only": True, "enabled": True, "registries": "*"}, "cluster": {"retain": "1Gi"}},
 ]
 POOLS = "mirror.nodes.label=os,mirror.nodes.values={a},retain.nodes.label=pool,retain.nodes.values={b},"
@@ -86,6 +82,9 @@ REFUSED = {
     "indexer.enabled=true,indexer.repository=indexes": "indexer.repository",
     "preheat.images={r.example/App}": "preheat.images",
     VARIABLE.format("QUOTA_HIGH_WATER", "50GB"): "CHUNKD_QUOTA_HIGH_WATER",
+    "chunkd.indexer.store=registry": "chunkctl image index",
+    "chunkd.quota.lowWater=1Gi": "90% of quota.highWater",
+    VARIABLE.format("FETCH_DEADLINE", "5s"): "set gate.deadline instead",
     VARIABLE.format("QUOTA", "50Gi"): "CHUNKD_QUOTA",
 }
 # Helm stops at the first refusal, so this template collects the verdicts on all cases in one run.

@@ -90,8 +90,8 @@ import Testing
                 && enabled.output
                     == "--state-dir /data --run-dir /run/chunkd --control-socket /run/chunkd/control.sock\n"
         )
-        let options = try await ChunkctlRun.run("gate-options", environment: ["CHUNKD_SHARDS": "2"])
-        #expect(options.output.contains("--shards 2 --deadline 30000ms"))
+        let options = try await ChunkctlRun.run("gate-options", environment: ["CHUNKD_DEADLINE": "12s"])
+        #expect(options.output.contains("--deadline 12000ms --agent-away-deadline 120000ms"))
     }
 }
 

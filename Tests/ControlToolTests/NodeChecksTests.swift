@@ -46,9 +46,9 @@ import Testing
     @Test func limitsAreJudged() {
         #expect(NodeChecks.openFiles(hardLimit: 1 << 20).status == .ok)
         #expect(NodeChecks.openFiles(hardLimit: 1024).status == .warn)
-        #expect(NodeChecks.groups(limit: 128, shards: 4).status == .ok)
-        #expect(NodeChecks.groups(limit: 7, shards: 4).status == .fail)
-        #expect(NodeChecks.groups(limit: nil, shards: 4).status == .warn)
+        #expect(NodeChecks.groups(limit: 128).status == .ok)
+        #expect(NodeChecks.groups(limit: 7).status == .fail)
+        #expect(NodeChecks.groups(limit: nil).status == .warn)
     }
 
     @Test func aListeningGateIsFoundWithoutAConnection() throws {

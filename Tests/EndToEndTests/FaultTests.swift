@@ -71,7 +71,7 @@ extension EndToEnd {
         func registryUnavailable() throws {
             let images = try Images()
             var options = Node.Options()
-            options.settings = ["fetch: {deadline: 3s}", "gate: {deadline: 5s}"]
+            options.settings = ["gate: {deadline: 5s}"]
             let node = try Node([images.registry], options)
             let tree = try images.plainTree("tree", [("here", 1 << 20), ("not-here", 24 << 20)])
             let reference = images.reference("away")
@@ -97,7 +97,7 @@ extension EndToEnd {
         func faultsAndEvents() throws {
             let images = try Images()
             var options = Node.Options()
-            options.settings = ["fetch: {deadline: 10s}", "gate: {deadline: 12s}"]
+            options.settings = ["gate: {deadline: 12s}"]
             let node = try Node([images.registry], options)
             let tree = try images.plainTree("tree", [("file", 4 << 20)])
             let reference = images.reference("blocked")

@@ -425,16 +425,16 @@ extension EndToEnd {
             #expect(sums.replacing("  data", with: "  /data") == image.sums)
             #expect(try cluster.metric(1, "chunkd_lazy_indexes_total", ["result": "asked"]) == 1)
             // Node 2 tells others in its own time that it has the image.
-            var fromRegistry = 0.0
+            var fromIndexer = 0.0
             let isShared = try Wait.until(.seconds(30)) {
-                let before = fromRegistry
+                let before = fromIndexer
                 try cluster.mount(3, image.oci)
-                fromRegistry = try cluster.metric(3, "chunkd_image_part_bytes_total", ["source": "registry"])
+                fromIndexer = try cluster.metric(3, "chunkd_image_part_bytes_total", ["source": "indexer"])
                 try cluster.exec(3, "umount", cluster.path(3, "mnt"))
                 try cluster.exec(3, "image", "rm", image.oci)
-                return fromRegistry == before
+                return fromIndexer == before
             }
-            #expect(isShared, "the index comes from the registry, not from node 2")
+            #expect(isShared, "the index comes from the indexer, not from node 2")
         }
     }
 }

@@ -5,7 +5,7 @@ import Testing
 extension EndToEnd {
     @Suite("The cluster keeps its own indexes")
     struct ClusterIndexes {
-        private static let settings: [String] = ["indexer: {address: \"10.77.0.2:4713\", store: cluster}"]
+        private static let settings: [String] = ["indexer: {address: \"10.77.0.2:4713\"}"]
 
         private func log(_ cluster: Cluster) -> String {
             TemporaryDirectory.text(of: cluster.directory + "/indexer.log")
@@ -34,9 +34,9 @@ extension EndToEnd {
             return try cluster.images(node).flatMap(\.blobs).allSatisfy { $0.residentChunks == 0 }
         }
 
-        private func remove(_ reference: String, _ cluster: Cluster) throws {
-            try cluster.exec(1, "umount", cluster.path(1, "mnt"))
-            try cluster.exec(1, "image", "rm", reference)
+        private func remove(_ reference: String, on node: Int = 1, _ cluster: Cluster) throws {
+            try cluster.exec(node, "umount", cluster.path(node, "mnt"))
+            try cluster.exec(node, "image", "rm", reference)
         }
 
         private func expectFiles(of image: ContainerImage, on node: Int, _ cluster: Cluster) throws {
@@ -56,7 +56,7 @@ extension EndToEnd {
             // Building the converted form has downloaded the image once.
             let copy: Double = registryBytes(cluster, image)
             try #require((20...24).contains(copy / Double(1 << 20)))
-            try cluster.script("indexer", ["start", "cluster"])
+            try cluster.script("indexer", ["start"])
 
             let mounts: [ProcessFixture] = try (1...3).map { try cluster.tryToMount($0, image.oci) }
             for mount in mounts { try #require(mount.wait(atMost: .seconds(60)) == 0, "\(mount.log)") }
@@ -74,13 +74,30 @@ extension EndToEnd {
             print("copies from the registry: \(first) for three nodes at once, \(later) for a later node")
         }
 
+        @Test("an index that is deleted while the indexer runs is made again after the next full pull")
+        func deleted() throws {
+            let cluster: Cluster = try Cluster(nodes: 2, settings: Self.settings)
+            let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 2)
+            try cluster.script("indexer", ["start"])
+            try cluster.mount(1, image.oci)
+            try waitForIndexes(1, cluster)
+            try remove(image.oci, cluster)
+            try Command.run("find", cluster.directory + "/indexer/state/agent/indexes", "-type", "f", "-delete")
+
+            #expect(try !mountsLazily(image.oci, on: 2, cluster))
+            try waitForIndexes(2, cluster)
+            try remove(image.oci, on: 2, cluster)
+            #expect(try mountsLazily(image.oci, on: 1, cluster))
+            try expectFiles(of: image, on: 1, cluster)
+        }
+
         @Test("one node feeds an indexer that comes late, shares base layers, restarts and loses its cache")
         func alone() throws {
             let cluster: Cluster = try Cluster(nodes: 1, settings: Self.settings)
             let image: ContainerImage = try cluster.makeContainerImage("app", megabytes: 6)
             let copy: Double = registryBytes(cluster, image)
             #expect(try !mountsLazily(image.base, on: 1, cluster))
-            try cluster.script("indexer", ["start", "cluster"])
+            try cluster.script("indexer", ["start"])
             try waitForIndexes(1, cluster)
             #expect(registryBytes(cluster, image) <= 2.02 * copy, "layers were downloaded again")
 
@@ -95,7 +112,7 @@ extension EndToEnd {
             try cluster.exec(1, "image", "rm", image.base)
 
             try cluster.script("indexer", ["stop"])
-            try cluster.script("indexer", ["start", "cluster"])
+            try cluster.script("indexer", ["start"])
             #expect(try mountsLazily(image.oci, on: 1, cluster))
             try expectFiles(of: image, on: 1, cluster)
             try remove(image.oci, cluster)
@@ -104,7 +121,7 @@ extension EndToEnd {
             try cluster.exec(1, "prefetch", image.base)
             try cluster.script("indexer", ["stop"])
             try Command.run("rm", "-r", cluster.directory + "/indexer/state/agent/indexes")
-            try cluster.script("indexer", ["start", "cluster"])
+            try cluster.script("indexer", ["start"])
             try cluster.scenario("restart", "1")
             let before: Double = registryBytes(cluster, image)
             try cluster.mount(1, image.oci)

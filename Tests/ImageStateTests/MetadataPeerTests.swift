@@ -60,9 +60,7 @@ import Testing
 
     private typealias Loaders = (manifests: ManifestLoader, indexes: LazyIndexLoader, traces: TraceFinder)
 
-    private func loader(
-        _ node: PullRig, onMissingIndex: @escaping @Sendable (Reference) -> Void = { _ in }
-    ) throws -> Loaders {
+    private func loader(_ node: PullRig) throws -> Loaders {
         let own: ClusterNode.Dependencies = node.cluster.dependencies
         let path: String = "\(directory.path)/\(node.cluster.own)"
         let content: ContentStore = try ContentStore(directory: path)
@@ -70,7 +68,7 @@ import Testing
             registry: node.registry, gate: own.gate, fetchQueue: own.fetchQueue,
             catalogue: try Catalogue(path: path + "/catalogue.sqlite"), content: content, disk: own.disk,
             metrics: node.metrics, logger: own.logger, cluster: node.cluster)
-        let sources: IndexSources = IndexSources(dependencies, onMissingIndex: onMissingIndex)
+        let sources: IndexSources = IndexSources(dependencies)
         let manifests: ManifestLoader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let layers: KnownLayers = KnownLayers(gate: own.gate, content: content, disk: own.disk)
         return (
@@ -79,17 +77,17 @@ import Testing
         )
     }
 
-    @Test func theIndexerHearsOfAnImageWithoutAnIndexButNotOfARefusal() async throws {
+    @Test func aRefusedLookupIsNotTakenForAMissingIndex() async throws {
         try await with(1) { nodes in
-            let told: Mutex<Int> = Mutex(0)
-            let loader: Loaders = try self.loader(nodes[0]) { _ in told.withLock { $0 += 1 } }
+            let loader: Loaders = try self.loader(nodes[0])
             let manifest: ResolvedManifest = try await loader.manifests.fetchManifest(image)
             try registry.set([.throttlesReferrers])
             _ = await loader.indexes.indexed(manifest)
-            #expect(told.withLock { $0 } == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
+            #expect(
+                nodes[0].metrics.indexLookups["none"].value == 0 && nodes[0].metrics.indexLookups["refused"].value == 1)
             try registry.set([])
             _ = await loader.indexes.indexed(manifest)
-            #expect(told.withLock { $0 } == 1 && nodes[0].metrics.indexLookups["none"].value == 1)
+            #expect(nodes[0].metrics.indexLookups["none"].value == 1)
         }
     }
 

@@ -9,6 +9,32 @@ import Testing
 
 @testable import LazyIndex
 
+/// Writes to `indexer.repository` as the indexer of release 0.5.0 did: under a numbered tag, without a subject.
+private struct TaggedIndexStore: IndexStore {
+    let client: RegistryClient
+    let repository: Reference
+    let number: Int
+
+    var source: IndexSearch.Repository? { nil }
+
+    func put(_ blob: [UInt8], _ digest: Digest) async throws {
+        _ = try await client.push(.bytes(blob), digest: digest, to: repository)
+    }
+
+    func attach(
+        _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to image: Descriptor
+    ) async throws -> (artifact: Descriptor, list: IndexList) {
+        var annotations = annotations
+        annotations[LazyIndex.imageAnnotation] = image.digest.description
+        try await put(ReferrerManifest.configBytes, SHA256.hash(ReferrerManifest.configBytes))
+        let artifact = try ReferrerManifest(
+            of: blobs, artifactType: artifactType, annotations: annotations, subject: nil)
+        let tag = try repository.at(.tag("lazy-\(image.digest.hex)-\(number)"))
+        _ = try await client.pushManifest(artifact.bytes, mediaType: MediaTypes.ociManifest, to: tag)
+        return (artifact.descriptor, .tag)
+    }
+}
+
 @Suite(.timeLimit(.minutes(2))) struct IndexFormatTests {
     private func client(_ registry: IndexRegistry) -> RegistryClient {
         RegistryClient(
@@ -16,7 +42,7 @@ import Testing
     }
 
     private func make(
-        _ image: String, by signer: IndexSigner, in place: IndexSearch.Repository, _ client: RegistryClient
+        _ image: String, by signer: IndexSigner, in store: some IndexStore, _ client: RegistryClient
     ) async throws -> IndexMaker.Made {
         let work: WorkQueue = try WorkQueue("index", threads: 1)
         defer { work.stop() }
@@ -26,7 +52,7 @@ import Testing
             certificate: Array(TemporaryDirectory.text(of: signer.certificate).utf8),
             key: Array(TemporaryDirectory.text(of: signer.key).utf8))
         return try await IndexMaker(registry: client, signer: identity, work: work, directory: files.path)
-            .make(try Reference(image), platform: .current, in: RegistryIndexStore(client, place)) { _, _ in }
+            .make(try Reference(image), platform: .current, in: store) { _, _ in }
     }
 
     private func all(of image: Digest, in place: IndexSearch.Repository, _ client: RegistryClient) async -> [LazyIndex]
@@ -38,21 +64,20 @@ import Testing
         return found
     }
 
-    @Test(arguments: [false, true])
-    func indexesInTheIndexersRepositorySurviveTheCleanUpOfReferrers(hasImmutableTags: Bool) async throws {
+    @Test func indexesInTheIndexersRepositoryAreFoundAfterTheCleanUpOfReferrers() async throws {
         let registry: IndexRegistry = try IndexRegistry()
-        if hasImmutableTags { try registry.set([.immutableTags]) }
         let client: RegistryClient = client(registry)
         let image: String = try registry.addImage("app", layers: 2)
-        let place: IndexSearch.Repository = .ofIndexer(try Reference("\(registry.host)/indexes"))
-        let (one, other): (IndexSigner, IndexSigner) = (try IndexSigner(), try IndexSigner())
-        let old: IndexMaker.Made = try await make(image, by: one, in: place, client)
-        let second: Digest = try await make(image, by: other, in: place, client).artifact.digest
-        try one.renew()
-        let renewed: Digest = try await make(image, by: one, in: place, client).artifact.digest
+        let repository = try Reference("\(registry.host)/indexes")
+        var made: [IndexMaker.Made] = []
+        for number in 1...2 {
+            let store = TaggedIndexStore(client: client, repository: repository, number: number)
+            made.append(try await make(image, by: try IndexSigner(), in: store, client))
+        }
         try registry.deleteOrphans()
-        let found: [Digest?] = await all(of: old.manifest.digest, in: place, client).map(\.artifact?.digest)
-        #expect(found == (hasImmutableTags ? [old.artifact.digest, second, renewed] : [renewed, second]))
+        let found: [LazyIndex] = await all(of: made[0].manifest.digest, in: .ofIndexer(repository), client)
+        #expect(found.compactMap(\.artifact?.digest) == made.map(\.artifact.digest))
+        #expect(found.map(\.layers.count) == [2, 2])
         await client.shutDown()
     }
 
@@ -61,7 +86,8 @@ import Testing
         let client: RegistryClient = client(registry)
         let image: String = try registry.addImage("app", layers: 3)
         let place: IndexSearch.Repository = .ofImage(try Reference(image))
-        let made: IndexMaker.Made = try await make(image, by: try IndexSigner(), in: place, client)
+        let made: IndexMaker.Made = try await make(
+            image, by: try IndexSigner(), in: RegistryIndexStore(client, place.reference), client)
         let index: LazyIndex = try #require(await all(of: made.manifest.digest, in: place, client).first)
         try registry.damagePacks()
         try registry.takeRequests()

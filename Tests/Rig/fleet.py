@@ -33,6 +33,11 @@ def peak_bytes(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) * 1024
 
 
+def with_cluster_store(programs: str) -> list[str]:
+    """A prefix for commands. By default, the programs of release 0.5.0 keep indexes in registries."""
+    return [] if programs == rig.PROGRAMS else ["env", "CHUNKD_INDEXER_STORE=cluster"]
+
+
 class Indexer:
     """Each start has an empty cache, as a new pod has."""
 
@@ -48,9 +53,10 @@ class Indexer:
         config.write_text(json.dumps({
             "stateDir": f"{self.directory}/state", "runDir": f"{self.directory}/run", "metrics": {"address": self.metrics},
             "cluster": identity("indexer") | {"caFile": f"{pki()}/ca.crt", "trustDomain": "test.local", "listen": self.address},
-            "indexer": identity("signer", "--indexer") | {"store": "cluster"}}))
+            "indexer": identity("signer", "--indexer")}))
         rig.run("chown", "-R", "chunkd", self.directory)
-        self.process = rig.Process([f"{self.programs}/chunkd", "--role", "indexer", "--config", config], self.directory / "indexer.log")
+        command = [*with_cluster_store(self.programs), f"{self.programs}/chunkd", "--role", "indexer", "--config", str(config)]
+        self.process = rig.Process(command, self.directory / "indexer.log")
         rig.until(TIMEOUT, "the indexer starts", lambda: rig.accepts(int(self.address.split(":")[1])))
 
     def stop(self) -> None:
@@ -83,7 +89,7 @@ class Node(Host):
             "registries": {registry.host: {"plainHTTP": True} for registry in fleet.registries}, "gate": {"agentAwayDeadline": "10m"},
             "mirror": {"enabled": True, "registries": "*", "quota": "2GiB", "listen": f"127.0.0.1:{rig.free_port()}"},
             "hostsDir": f"{self.directory}/hosts-for-agent", "credentials": {"fromPulls": "disk"},
-            "indexer": {"store": "cluster", "address": fleet.indexer.address}}
+            "indexer": {"address": fleet.indexer.address}}
         self.configure()
 
     def __exit__(self, failure: object, *_: object) -> None:
@@ -91,6 +97,9 @@ class Node(Host):
             super().__exit__(failure)
         finally:
             self.machine.kill()
+
+    def command(self, program: str, *arguments: object) -> list[str]:
+        return [*with_cluster_store(self.programs), *super().command(program, *arguments)]
 
     def configure(self) -> None:
         """Writes the settings, and puts the mirror in front of the registries as the installer does."""

@@ -175,9 +175,9 @@ class Cluster(contextlib.ExitStack):
             sum(peer["state"] in ("alive", "self") for peer in node.control("peers")["peers"]) == len(self.nodes) for node in self.nodes))
 
     def start_indexer(self) -> None:
-        self.script("indexer", "start", "cluster")
+        self.script("indexer", "start")
         for node in self.nodes:
-            node.configure(f'indexer: {{address: "{HOST}:4713", store: cluster}}')
+            node.configure(f'indexer: {{address: "{HOST}:4713"}}')
         self.restart(*self.nodes)
 
     @contextlib.contextmanager

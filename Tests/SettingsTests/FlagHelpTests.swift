@@ -2,12 +2,6 @@ import Settings
 import Testing
 
 @Suite struct FlagHelpTests {
-    @Test func everySettingFits80Columns() {
-        let lines = SettingsTable.flagHelp.split(separator: "\n")
-        #expect(lines.contains("  --fetch-range-max <size>"))
-        #expect(lines.filter { $0.count > 79 || !$0.hasPrefix("  ") } == [])
-    }
-
     @Test func linesBreakAtSpacesAlone() {
         let word = String(repeating: "w", count: 39)
         #expect(Paragraph.wrapped("\(word) \(word)") == "\(word) \(word)")

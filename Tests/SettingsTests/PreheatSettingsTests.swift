@@ -29,9 +29,9 @@ import Testing
         #expect(try YAMLDocument("preheat:\n  images:\n", file: "config").preheat.isEmpty)
     }
 
-    @Test func flagsTakeReferencesAndLabels() throws {
-        let arguments = ["--preheat-images", "r.example/a,r.example/b", "--preheat-labels", "pool=gpu,role="]
-        let settings = try SettingsLoader(arguments: arguments, defaultFile: "/nonexistent").load()
+    @Test func variablesTakeReferencesAndLabels() throws {
+        let variables = ["CHUNKD_PREHEAT_IMAGES": "r.example/a,r.example/b", "CHUNKD_PREHEAT_LABELS": "pool=gpu,role="]
+        let settings = try SettingsLoader(environment: variables, defaultFile: "/nonexistent").load()
         #expect(settings.preheat.images.count == 2 && settings.preheat.labels == ["pool": "gpu", "role": ""])
         #expect(SettingsTable.changes(.defaults, settings, reloaded: true) == ["preheat.images", "preheat.labels"])
         for wrong in ["pool", "=gpu", "a=b=c", "a=\u{1B}", "a=" + String(repeating: "b", count: 64)] {

@@ -15,8 +15,8 @@ private final class ConfigFile {
 
     deinit { try? FileManager.default.removeItem(at: URL(filePath: path).deletingLastPathComponent()) }
 
-    func loader(arguments: [String] = [], environment: [String: String] = [:]) -> SettingsLoader {
-        SettingsLoader(arguments: arguments, environment: environment, defaultFile: path)
+    func loader(file: String? = nil, environment: [String: String] = [:]) -> SettingsLoader {
+        SettingsLoader(file: file, environment: environment, defaultFile: path)
     }
 }
 
@@ -26,11 +26,9 @@ private func settings(_ yaml: String) throws -> AgentSettings {
     return try withExtendedLifetime(file) { try file.loader().load() }
 }
 
-private func error(_ yaml: String, arguments: [String] = [], environment: [String: String] = [:]) throws
-    -> SettingsError
-{
+private func error(_ yaml: String, environment: [String: String] = [:]) throws -> SettingsError {
     let file = try ConfigFile(yaml)
-    let loader = file.loader(arguments: arguments, environment: environment)
+    let loader = file.loader(environment: environment)
     let error = #expect(throws: SettingsError.self) { try loader.load() }
     return try #require(error)
 }
@@ -46,24 +44,23 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(settings.gate.agentAwayDeadline == .seconds(120))
     }
 
-    @Test func flagsBeatEnvironmentBeatsFileBeatsDefaults() throws {
+    @Test func theEnvironmentBeatsFileBeatsDefaults() throws {
         let file = try ConfigFile(
             """
             stateDir: /file
             fetch:
               parallel: 3
-              rangeMax: 16MiB
+              outageDeadline: 5m
             log: {level: debug}
             """)
-        let environment = ["CHUNKD_STATE_DIR": "/environment", "CHUNKD_FETCH_PARALLEL": "5", "PATH": "/bin"]
+        let environment = [
+            "CHUNKD_STATE_DIR": "/b,c", "CHUNKD_FETCH_PARALLEL": "5", "CHUNKD_LOG_FORMAT": "json", "PATH": "/bin",
+        ]
         #expect(try file.loader().load().stateDirectory == "/file")
-        #expect(try file.loader(environment: environment).load().stateDirectory == "/environment")
-        let settings = try file.loader(
-            arguments: ["--state-dir", "/flag", "--log-format=json"], environment: environment
-        ).load()
-        #expect(settings.stateDirectory == "/flag")
+        let settings = try file.loader(environment: environment).load()
+        #expect(settings.stateDirectory == "/b,c")
         #expect(settings.fetch.parallel == 5)
-        #expect(settings.fetch.rangeMaxBytes == 16 << 20)
+        #expect(settings.fetch.outageDeadline == .seconds(300))
         #expect(settings.logLevel == .debug)
         #expect(settings.logFormat == .json)
         #expect(settings.hydrate == AgentSettings.defaults.hydrate)
@@ -74,17 +71,11 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         let two = try ConfigFile("runDir: /two")
         let environment = ["CHUNKD_CONFIG": two.path]
         #expect(try one.loader(environment: environment).load().runDirectory == "/two")
-        let loader = two.loader(arguments: ["--config", one.path], environment: environment)
+        let loader = two.loader(file: one.path, environment: environment)
         #expect(try loader.load().controlSocket == "/one/control.sock")
     }
 
-    @Test func theLastOfTwoFlagsWinsAndCommasSurvive() throws {
-        let loader = SettingsLoader(
-            arguments: ["--state-dir=/a", "--state-dir", "/b,c"], defaultFile: "/nonexistent/config.yaml")
-        #expect(try loader.load().stateDirectory == "/b,c")
-    }
-
-    @Test func everySettingCanBeGivenInAllThreeWays() throws {
+    @Test func everySettingCanBeGivenInBothWays() throws {
         for setting in SettingsTable.all where !setting.defaultText.isEmpty {
             let parts = setting.key.split(separator: ".")
             let yaml =
@@ -93,33 +84,27 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
                 : "\(parts[0]): {\(parts[1]): '\(setting.defaultText)'}"
             let file = try ConfigFile(yaml)
             #expect(try file.loader().load() == AgentSettings.defaults, "\(setting.key)")
-            let none = "/nonexistent/config.yaml"
-            for loader in [
-                SettingsLoader(environment: [setting.environmentName: "?"], defaultFile: none),
-                SettingsLoader(arguments: [setting.flag, "?"], defaultFile: none),
-            ] {
-                let error = try #require(#expect(throws: SettingsError.self) { try loader.load() })
-                #expect(error.key == setting.key && error.code == .wrongValue, "\(setting.key): \(error)")
-            }
+            let loader = SettingsLoader(environment: [setting.environmentName: "?"], defaultFile: "/nonexistent")
+            let error = try #require(#expect(throws: SettingsError.self) { try loader.load() })
+            #expect(error.key == setting.key && error.code == .wrongValue, "\(setting.key): \(error)")
         }
     }
 
     @Test func chunkgateIsStartedWithTheSameSettings() throws {
         let loader = SettingsLoader(
-            environment: ["CHUNKD_SHARDS": "2", "CHUNKD_DEADLINE": "12s", "CHUNKD_READ_AHEAD": "1MiB"],
+            environment: ["CHUNKD_DEADLINE": "12s"],
             defaultFile: "/nonexistent/config.yaml")
         let settings = try loader.load()
         #expect(settings.fetch.deadline == .seconds(10))
         #expect(
             settings.gateArguments == [
-                "--state-dir", "/var/lib/chunkd", "--run-dir", "/run/chunkd", "--agent-user", "chunkd", "--shards", "2",
-                "--deadline", "12000ms", "--agent-away-deadline", "120000ms", "--read-ahead", "1024KiB",
+                "--state-dir", "/var/lib/chunkd", "--run-dir", "/run/chunkd", "--agent-user", "chunkd",
+                "--deadline", "12000ms", "--agent-away-deadline", "120000ms",
             ])
     }
 
-    @Test func theHashingModeIsPassedToChunkgate() throws {
-        let loader = SettingsLoader(environment: ["CHUNKD_HASHING": "single"], defaultFile: "/nonexistent/config.yaml")
-        #expect(try loader.load().gateArguments.suffix(2) == ["--hashing", "single"])
+    @Test func evictionStopsAtNineTenthsOfTheQuota() throws {
+        #expect(try settings("quota.highWater: 10GiB").quota.lowWaterBytes == 9 << 30)
     }
 
     @Test func proxiesComeFromTheUsualVariablesUnlessConfigured() throws {
@@ -187,8 +172,7 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         #expect(try error("fetch.paralel: 3\n").message == "unknown key; did you mean fetch.parallel?")
     }
 
-    @Test func unknownFlagsVariablesAndRegistryKeysNameTheNearest() throws {
-        #expect(try error("", arguments: ["--stat-dir", "/x"]).message.contains("--state-dir"))
+    @Test func unknownVariablesAndRegistryKeysNameTheNearest() throws {
         let variable = try error("", environment: ["CHUNKD_LOG_LEVL": "info"])
         #expect(variable.origin == "CHUNKD_LOG_LEVL" && variable.message.contains("CHUNKD_LOG_LEVEL"))
         let registry = try error("registries: {a.example: {cafile: /x}}")
@@ -207,9 +191,9 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         ("quota: {highWater: 50GB}", "quota.highWater", "KiB, MiB, GiB, TiB"),
         ("quota: {highWater: 50}", "quota.highWater", "KiB, MiB, GiB, TiB"),
         ("quota: {highWater: 99999999999TiB}", "quota.highWater", "size"),
-        ("fetch: {rangeMax: 1MiB}", "fetch.rangeMax", "from 4MiB to 64MiB"),
-        ("fetch: {deadline: 5}", "fetch.deadline", "us, ms, s, m, h"),
-        ("fetch: {deadline: 5 sec}", "fetch.deadline", "us, ms, s, m, h"),
+        ("readAhead: {windowMax: 2GiB}", "readAhead.windowMax", "to 1GiB"),
+        ("gate: {deadline: 5}", "gate.deadline", "us, ms, s, m, h"),
+        ("gate: {deadline: 5 sec}", "gate.deadline", "us, ms, s, m, h"),
         ("fetch: {parallel: 0}", "fetch.parallel", "from 1 to 256"),
         ("fetch: {parallel: 1.5}", "fetch.parallel", "an integer"),
         ("hydrate: {rate: 100MiB}", "hydrate.rate", "100MiB/s"),
@@ -234,8 +218,6 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         ("registries: {a.example: {clientCert: /c}}", "registries.a.example.clientCert", "together"),
         ("registries: {a.example: {username: u}}", "registries.a.example.username", "together"),
         ("registries: {a.example: {plainHTTP: true, caFile: /c}}", "registries.a.example.plainHTTP", "no TLS"),
-        ("quota: {highWater: 1GiB, lowWater: 2GiB}", "quota.lowWater", "at most quota.highWater"),
-        ("{gate: {deadline: 10s}, fetch: {deadline: 10s}}", "fetch.deadline", "less than gate.deadline"),
         ("gate: {agentUser: 'a b'}", "gate.agentUser", "user name"),
         ("hydrate: {whole: 'r.example/a, r.example/App'}", "hydrate.whole", "write r.example/app)"),
         ("hydrate: {whole: 'https://r.example/a'}", "hydrate.whole", "write r.example/a)"),
@@ -262,15 +244,37 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
 
     @Test func aFileThatIsNamedMustExistAndBeAFileOfBoundedSize() throws {
         for path in ["/nonexistent/config.yaml", "/tmp", "/dev/zero"] {
-            let loader = SettingsLoader(arguments: ["--config", path])
+            let loader = SettingsLoader(file: path)
             let error = try #require(#expect(throws: SettingsError.self) { try loader.load() })
             #expect(error.code == .unreadable && error.origin == path)
         }
     }
 
-    @Test func argumentsThatAreNoFlagsAreErrors() throws {
-        #expect(try error("", arguments: ["serve"]).origin == "serve")
-        #expect(try error("", arguments: ["--state-dir"]).message.contains("expected a value"))
+    @Test(arguments: [
+        ("serve", "serve: unknown argument; see chunkd --help"),
+        ("--state-dir=/a", "set stateDir in the configuration file, or the variable CHUNKD_STATE_DIR"),
+        ("--gate-deadline", "set gate.deadline in the configuration file, or the variable CHUNKD_DEADLINE"),
+        ("--s3-endpoints", "set s3.endpoints in"), ("--fetch-range-max", "fetch.rangeMax: this setting was removed"),
+    ])
+    func anArgumentIsAnErrorThatSaysWhatToDo(argument: String, advice: String) {
+        #expect(SettingsTable.error(forArgument: argument).description.contains(advice))
+    }
+
+    @Test(arguments: RemovedSetting.all)
+    func aRemovedSettingSaysWhatToDo(removed: RemovedSetting) throws {
+        #expect(!SettingsTable.all.contains { $0.key == removed.key || $0.environmentName == removed.environmentName })
+        let variable = try error("", environment: [removed.environmentName: "1"])
+        #expect(variable.origin == removed.environmentName && variable.message.contains(removed.advice))
+        guard removed.key != "indexer.store" else { return }
+        let key = try error("\n\(removed.key): 1")
+        #expect(key.key == removed.key && key.origin.hasSuffix(":2") && key.message.contains(removed.advice))
+    }
+
+    @Test(arguments: ["cluster", "registry"])
+    func theStoreThatThePreviousChartWroteIsOnlyAWarning(store: String) throws {
+        let given = try settings("indexer: {store: \(store), repository: r.example/indexes}")
+        #expect(given.indexer.repository == "r.example/indexes")
+        #expect(given.warnings.count == 1 && given.warnings[0].hasPrefix("indexer.store: this setting was removed; "))
     }
 
     @Test func whatAReloadTakesOverAndWhatNeedsARestartIsKnownByKey() throws {
@@ -328,8 +332,8 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
 }
 
 @Suite("Settings of the mirror") struct MirrorSettingsTests {
-    private func load(_ arguments: String...) throws(SettingsError) -> AgentSettings {
-        try SettingsLoader(arguments: ["--config", "/dev/null"] + arguments, environment: [:]).load()
+    private func load(_ lines: String...) throws -> AgentSettings {
+        try settings(lines.joined(separator: "\n"))
     }
 
     @Test("it is off, on a loopback address, and for no registry")
@@ -340,26 +344,26 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
     }
 
     @Test func aNodeThatIsOnlyAMirrorHasOneAndNoSnapshotter() throws {
-        #expect(try load("--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*").mirror.isOnly)
-        #expect(throws: SettingsError.self) { try load("--mirror-only=true") }
+        #expect(try load("mirror.only: true", "mirror.enabled: true", "mirror.registries: '*'").mirror.isOnly)
+        #expect(throws: SettingsError.self) { try load("mirror.only: true") }
         #expect(throws: SettingsError.self) {
-            try load("--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*", "--cluster-retain=1GiB")
+            try load("mirror.only: true", "mirror.enabled: true", "mirror.registries: '*'", "cluster.retain: 1GiB")
         }
         #expect(throws: SettingsError.self) {
             try load(
-                "--mirror-only=true", "--mirror-enabled=true", "--mirror-registries=*", "--snapshotter-enabled=true")
+                "mirror.only: true", "mirror.enabled: true", "mirror.registries: '*'", "snapshotter.enabled: true")
         }
     }
 
     @Test("registries are names as references have them, each once")
     func registries() throws {
         let settings = try load(
-            "--mirror-enabled", "true", "--mirror-registries", "docker.io, R.example:5000,docker.io")
+            "mirror.enabled: true", "mirror.registries: 'docker.io, R.example:5000,docker.io'")
         #expect(settings.mirror.registries == ["docker.io", "r.example:5000"])
         for odd in ["registry", "a/b.c", "https://docker.io", "u@docker.io", "docker.io:0"] {
-            #expect(throws: SettingsError.self, "\(odd)") { try load("--mirror-registries", odd) }
+            #expect(throws: SettingsError.self, "\(odd)") { try load("mirror.registries: '\(odd)'") }
         }
-        let none = #expect(throws: SettingsError.self) { try load("--mirror-enabled", "true") }
+        let none = #expect(throws: SettingsError.self) { try load("mirror.enabled: true") }
         #expect(none?.code == .contradiction && none?.key == "mirror.registries")
     }
 
@@ -367,8 +371,8 @@ private func error(_ yaml: String, arguments: [String] = [], environment: [Strin
         "only loopback addresses are listened on",
         arguments: ["0.0.0.0:4712", "10.0.0.1:1", "localhost:1", "[::]:1", "x"])
     func loopback(address: String) throws {
-        #expect(throws: SettingsError.self) { try load("--mirror-listen", address) }
-        #expect(try load("--mirror-listen", "[::1]:80").mirror.listen.host == "::1")
-        #expect(try load("--mirror-listen", "127.0.0.2:80").mirror.listen.port == 80)
+        #expect(throws: SettingsError.self) { try load("mirror.listen: '\(address)'") }
+        #expect(try load("mirror.listen: '[::1]:80'").mirror.listen.host == "::1")
+        #expect(try load("mirror.listen: '127.0.0.2:80'").mirror.listen.port == 80)
     }
 }

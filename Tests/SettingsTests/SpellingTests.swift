@@ -16,7 +16,8 @@ func loaded(_ yaml: String) throws -> AgentSettings { try loaded(Array(yaml.utf8
 
 @Suite struct SpellingTests {
     @Test(arguments: [
-        ("quota: {highWater: 10Gi, lowWater: 1.5 GiB}", "quota: {highWater: 10GiB, lowWater: 1536MiB}"),
+        ("quota: {highWater: 10Gi}", "quota: {highWater: 10GiB}"),
+        ("quota: {highWater: 1.5 GiB}", "quota: {highWater: 1536MiB}"),
         ("scrub: {interval: 1h30m, rate: 2Mi/s}", "scrub: {interval: 90m, rate: 2MiB/s}"),
         ("hydrate: {enabled: False, rate: none}", "hydrate: {enabled: false, rate: unlimited}"),
         ("registries: {a.example: {insecure: TRUE}}", "registries: {a.example: {insecure: true}}"),
@@ -50,7 +51,7 @@ func loaded(_ yaml: String) throws -> AgentSettings { try loaded(Array(yaml.utf8
         ("quota: {highWater: 1000000}", "write 1000000B"), ("limits: {download: 50MB/s}", "write 50MiB/s"),
         ("limits: {download: 100Mbps}", "not bits"),
         ("quota:\n\thighWater: 1GiB", ":2: not YAML: the line is indented with a tab"),
-        ("quota:\n  lowWater: 1GiB\n\thighWater: 1GiB", "with a tab"), ("quota:\n\u{A0}\u{A0}highWater: 1GiB", "U+A0"),
+        ("quota:\n  minFree: 20\n\thighWater: 1GiB", "with a tab"), ("quota:\n\u{A0}\u{A0}highWater: 1GiB", "U+A0"),
         ("mirror: {registries: [*]}", "put a pattern in quotes"),
         ("cluster:\n  listen: [::]:4710", "IPv6 address in quotes"),
         ("runDir: /a\n---\nrunDir: /b", "several documents"), ("runDir: /a\nrunDir: /b", "runDir occurs twice"),

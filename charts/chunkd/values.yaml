@@ -139,7 +139,7 @@ indexer:
   # null, it is on with `containerd.defaultSnapshotter`, `csi.enabled` or `retain.size`. Requires `certificates.mode` `auto`, `issuer`,
   # `certManager` or `generated`.
   enabled: null
-  # -- A further repository in which nodes look for indexes, as `HOST[:PORT]/NAME`. See docs/use/indexes.md.
+  # -- Repository in which nodes look for indexes before an image's own, as `HOST[:PORT]/NAME`. It is only read.
   repository: ""
   # -- Leaked signing keys, as `sha256:HEX`, whose indexes nodes refuse. A change also gives the indexer a new key. See
   # docs/use/indexes.md.

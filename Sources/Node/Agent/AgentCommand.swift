@@ -20,12 +20,12 @@ package struct AgentCommand: ParsableCommand {
             after SIGTERM or SIGINT, 1 on a fatal error, 2 when the configuration or the command line is invalid. \
             SIGHUP reloads the configuration: the log lists the changed settings, and those that need a restart.
 
-            SETTINGS (also in the file and as CHUNKD_…; docs/reference/configuration.md lists them all):
-            \(SettingsTable.flagHelp)
+            Settings come from the configuration file and from CHUNKD_… variables. docs/reference/configuration.md \
+            lists them.
 
             EXAMPLES:
               chunkd
-              chunkd --config /etc/chunkd/config.yaml --log-level debug
+              chunkd --role indexer --config /etc/chunkd/indexer.yaml
             """,
         version: "chunkd \(chunkdVersion)")
 
@@ -42,6 +42,9 @@ package struct AgentCommand: ParsableCommand {
             """)
     var role = Role.node
 
+    @Option(help: ArgumentHelp("Configuration file (default: \(SettingsTable.defaultFile)).", valueName: "path"))
+    var config: String?
+
     @Option(help: "For the issuer and the controller: the directory with the token and ca.crt for the API server.")
     var serviceAccountDir: String = "/var/run/secrets/kubernetes.io/serviceaccount"
 
@@ -51,8 +54,9 @@ package struct AgentCommand: ParsableCommand {
     @Flag(help: "Print all settings, metrics, API routes and error codes as JSON, and exit.")
     var describe: Bool = false
 
-    @Argument(parsing: .allUnrecognized, help: "Settings, such as --fetch-range-max 8MiB.")
-    var settings: [String] = []
+    /// Collected so that the error can name the setting that was meant.
+    @Argument(parsing: .allUnrecognized, help: .private)
+    var unknown: [String] = []
 
     package init() {}
 
@@ -75,9 +79,10 @@ package struct AgentCommand: ParsableCommand {
         if describe {
             return print(String(decoding: try ControlJSON.encode(SelfDescription(), pretty: true), as: UTF8.self))
         }
-        let loader = SettingsLoader(arguments: settings, environment: Environment.all)
+        let loader = SettingsLoader(file: config, environment: Environment.all)
         var configuration: AgentRuntime.Configuration
         do throws(SettingsError) {
+            if let argument = unknown.first { throw SettingsTable.error(forArgument: argument) }
             configuration =
                 try PodEnvironment().isStandby
                 ? AgentRuntime.standbyConfiguration(loader) : AgentRuntime.Configuration(loader)

@@ -49,16 +49,15 @@ extension AgentRuntime {
 extension FetchEngine.Settings {
     init(_ settings: AgentSettings) {
         self.init()
-        limits.rangeBytes = Int(clamping: settings.fetch.rangeMaxBytes)
         limits.deadline = settings.fetch.deadline
         limits.outage = OutageLimit.outage(settings, hungTaskPanic: OutageLimit.hungTaskPanic())
         limits.expectsSuccessor = PodEnvironment().isStandby
         // Half of the requests are for readers, which come first. Background fetches start with up to three.
         limits.demandRanges = max(1, settings.fetch.parallel / 2)
         limits.speculativeRanges = max(1, min(3, settings.fetch.parallel / 4))
-        limits.maxRanges = settings.fetch.maxRequests
+        limits.maxRanges = AgentSettings.Fetch.maxRequests
         if !settings.fetch.isParallelAutomatic { limits.maxRegistryRanges = max(1, settings.fetch.parallel / 4) }
-        slots = SlotPool.Limits(memory: Int(clamping: settings.fetch.memoryBytes), processors: Processors.usable)
+        slots = SlotPool.Limits(memory: AgentSettings.Fetch.memoryBytes, processors: Processors.usable)
         hydrationRate = settings.hydrate.rateBytesPerSecond
         usesIdleDisk = settings.hydrate.isRateAutomatic
         stateDirectory = settings.stateDirectory + "/agent"

@@ -16,7 +16,7 @@ extension AgentRuntime {
         let root: String = "/tmp"
         let saved = StandbySettings.restore(from: try original.load().runDirectory, to: root)
         for (name, value) in saved.variables { setenv(name, value, 1) }
-        let loader = SettingsLoader(arguments: original.arguments, environment: Environment.all)
+        let loader = SettingsLoader(file: original.file, environment: Environment.all)
         let settings: AgentSettings = StandbySettings.adapting(try loader.load(), to: root)
         return Configuration(
             settings: settings,

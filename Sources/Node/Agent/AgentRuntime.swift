@@ -70,11 +70,9 @@ package final class AgentRuntime: Sendable {
     private let scrubber: Scrubber?
     /// Nil unless OCI images are mirrored.
     let mirror: MirrorEndpoint?
-    /// Nil unless an indexer stores indexes in registries.
-    private let indexRequests: IndexRequests?
     /// Nil without an indexer.
     private let indexerHTTP: IndexerHTTP?
-    /// Nil unless an indexer keeps the cluster's indexes.
+    /// Nil without an indexer.
     private let indexOffers: IndexOffers?
     /// Nil unless the agent has peers, and can read containerd's blobs.
     private let containerdBlobs: ContainerdBlobs?
@@ -135,17 +133,13 @@ package final class AgentRuntime: Sendable {
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
         indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
-        let indexer: IndexerClient? = settings.indexer.store == .cluster ? indexerHTTP.map { IndexerClient($0) } : nil
+        let indexer: IndexerClient? = indexerHTTP.map { IndexerClient($0) }
         buckets = .forAgent(settings, indexer: indexerHTTP, work: layerWork, fetchQueue: fetchQueue, logger: logger)
         registry.use(buckets: buckets)
         let pod = PodEnvironment()
         InstallerMetric.declare(in: metrics, pod: pod)
         services = ClusterServices(settings, cluster: cluster, indexer: indexerHTTP, controller: pod.controllerAddress)
         startup = NodeStartup(gate: gate, cluster: cluster, services: services, pod: pod, logger: logger)
-        let indexRequests =
-            indexer == nil
-            ? link.map { IndexRequests($0.address, store: $0.store, metrics: metrics, logger: logger) } : nil
-        self.indexRequests = indexRequests
         let spools = SpoolTable(cluster: cluster, budget: budget, keepsAll: indexer != nil)
         if let cluster, let (list, blobs) = pod.containerdContent {
             containerdBlobs = ContainerdBlobs(
@@ -162,8 +156,7 @@ package final class AgentRuntime: Sendable {
         if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: dependencies)) }
         indexOffers = indexer.map { IndexOffers(indexer: $0, spools: spools, puller: puller, node: dependencies) }
         let indexes: IndexSources = IndexSources(
-            dependencies, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository),
-            onMissingIndex: { indexRequests?.ask($0) })
+            dependencies, indexer: indexer, indexRepository: try? Reference(settings.indexer.repository))
         mirror =
             settings.mirror.enabled
             ? try MirrorEndpoint(
@@ -379,7 +372,6 @@ package final class AgentRuntime: Sendable {
         await metricsEndpoint?.stop()
         await hubServer?.stop()
         await mirror?.stop()
-        await indexRequests?.stop()
         indexOffers?.stop()
         await indexerHTTP?.stop()
         await cluster?.leave()

@@ -15,7 +15,7 @@ extension BucketOrigin {
         _ settings: AgentSettings, indexer: IndexerHTTP?, work: WorkQueue, fetchQueue: FetchEventQueue, logger: Logger
     ) -> BucketOrigin {
         let paths: [String] = settings.indexer.caFile.isEmpty ? authorityFiles : [settings.indexer.caFile]
-        let link: ObjectIndexerLink? = (settings.indexer.store == .cluster ? indexer : nil).map { indexer in
+        let link: ObjectIndexerLink? = indexer.map { indexer in
             ObjectIndexerLink { target, body, limit in
                 try await indexer.post(target, body, limit: limit, isUrgent: false)
             } authorities: {

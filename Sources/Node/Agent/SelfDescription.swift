@@ -16,8 +16,14 @@ struct SelfDescription: Encodable {
         let description: String
         var `default`: String?
         var variable: String?
-        var flag: String?
         var isReloaded: Bool = true
+        var isSetByChart: Bool = false
+    }
+
+    struct RemovedKey: Encodable {
+        let key: String
+        let variable: String
+        let advice: String
     }
 
     struct Route: Encodable {
@@ -38,7 +44,10 @@ struct SelfDescription: Encodable {
     let settings: [Key] = SettingsTable.all.map {
         Key(
             key: $0.key, form: $0.form, description: $0.doc, default: $0.defaultText, variable: $0.environmentName,
-            flag: $0.flag, isReloaded: SettingsTable.isReloaded($0))
+            isReloaded: SettingsTable.isReloaded($0), isSetByChart: $0.isSetByChart)
+    }
+    let removedSettings: [RemovedKey] = RemovedSetting.all.map {
+        RemovedKey(key: $0.key, variable: $0.environmentName, advice: $0.advice)
     }
     let registryKeys: [Key] = SettingsTable.registryKeys.map { Key(key: $0.key, form: $0.form, description: $0.doc) }
     let routes: [Route] = ControlRoute.all.map {

@@ -102,7 +102,7 @@ package final class ImageService: Sendable {
         (stalls, downloads) = (puller.stalls, DownloadBoard(puller.stalls, registry: dependencies.registry))
         let files: FilePuller = FilePuller(
             puller, ledger: FileLedger(content: dependencies.content, disk: dependencies.disk),
-            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: settings.fetch.maxRequests / 2)
+            scratchDirectory: settings.stateDirectory + "/agent", extraPieces: AgentSettings.Fetch.maxRequests / 2)
         auditor = IndexAuditor(dependencies, files)
         let models: ModelPuller = ModelPuller(
             dependencies: dependencies, table: table, recorder: recorder, images: images, files: files,

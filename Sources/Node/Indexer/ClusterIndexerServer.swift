@@ -2,7 +2,7 @@ import Buckets
 import LazyIndex
 import PeerNetwork
 
-/// The routes of an indexer with `indexer.store: cluster`.
+/// The routes of the indexer.
 struct ClusterIndexerServer: PeerRequestHandler {
     let indexer: ClusterIndexer
     let objects: ObjectIndexer

@@ -9,28 +9,22 @@ import HTTPServing
 import LazyIndex
 import LinuxSystem
 import Logging
-import OCISpec
 import PeerNetwork
 import RegistryClient
 import Settings
 import Telemetry
 
-/// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate, and reads whole layers, from registries or
-/// from nodes: docs/internals/formats/lazy.md, "The indexer".
+/// chunkd as the cluster's indexer (`--role indexer`). It has no chunkgate. It indexes the layers that nodes upload, and
+/// serves the indexes: docs/internals/formats/lazy.md, "The indexer".
 package final class IndexerRuntime: Sendable {
-    /// The parts that depend on `indexer.store`.
-    private enum Mode {
-        case registry(RegistryClient, IndexMaker, IndexerServer)
-        case cluster(RegistryClient, ClusterIndexerServer)
-    }
-
     /// How often the certificate's files are looked at.
     private static let identityInterval = Duration.seconds(5)
     private static let maxFile = 1 << 20
 
     private let settings: AgentSettings
-    private let mode: Mode
-    private let repository: Reference?
+    /// Reads the objects of buckets.
+    private let client: RegistryClient
+    private let handler: ClusterIndexerServer
     private let store: IdentityStore
     private let signer: @Sendable () throws -> IndexMaker.Signer
     private let metrics = AgentMetrics()
@@ -55,34 +49,24 @@ package final class IndexerRuntime: Sendable {
         store = IdentityStore(files: IdentityFiles(settings.cluster), trustDomain: domain)
         work = try WorkQueue("index", threads: max(2, Processors.usable))
         disk = try WorkQueue("disk", threads: 1)
-        repository = settings.indexer.repository.isEmpty ? nil : try Reference(settings.indexer.repository)
         let directory: String = settings.stateDirectory + "/agent"
         let signer = Self.signer(settings.indexer, logger: logger)
         self.signer = signer
-        switch settings.indexer.store {
-        case .registry:
-            do throws(IdentityError) { _ = try store.require() } catch { throw AgentError(.cluster, error.message) }
-            let registry = RegistryClient(configuration: registries, observer: metrics.observe)
-            let maker = IndexMaker(registry: registry, signer: try signer(), work: work, directory: directory)
-            mode = .registry(registry, maker, IndexerServer())
-        case .cluster:
-            // The certificates may arrive later. Until then connections are refused, and nodes retry.
-            if let failure = store.failure {
-                logger.warning("the indexer is waiting for its certificate", metadata: ["error": "\(failure.message)"])
-            }
-            try Directory.create(directory, mode: 0o700)
-            let indexer: ClusterIndexer = try ClusterIndexer(
-                directory: directory + "/indexes", cacheBytes: settings.indexer.cacheBytes,
-                capacity: IndexerCapacity(
-                    cores: Processors.usable, memory: IndexerMemory.limit(), cacheBytes: settings.indexer.cacheBytes),
-                ClusterIndexer.Dependencies(
-                    signer: signer, disk: disk, work: work, metrics: metrics, hashing: settings.gate.hashing,
-                    report: { Self.log($0, to: logger) }))
-            let client = RegistryClient(configuration: registries, observer: metrics.observe)
-            let objects = ObjectIndexer(
-                allowed: settings.s3.endpoints, client: client, Self.objectStore(indexer, work: work, logger: logger))
-            mode = .cluster(client, ClusterIndexerServer(indexer: indexer, objects: objects))
+        // The certificates may arrive later. Until then connections are refused, and nodes retry.
+        if let failure = store.failure {
+            logger.warning("the indexer is waiting for its certificate", metadata: ["error": "\(failure.message)"])
         }
+        try Directory.create(directory, mode: 0o700)
+        let indexer: ClusterIndexer = try ClusterIndexer(
+            directory: directory + "/indexes", cacheBytes: settings.indexer.cacheBytes,
+            capacity: IndexerCapacity(
+                cores: Processors.usable, memory: IndexerMemory.limit(), cacheBytes: settings.indexer.cacheBytes),
+            ClusterIndexer.Dependencies(
+                signer: signer, disk: disk, work: work, metrics: metrics, report: { Self.log($0, to: logger) }))
+        client = RegistryClient(configuration: registries, observer: metrics.observe)
+        let objects = ObjectIndexer(
+            allowed: settings.s3.endpoints, client: client, Self.objectStore(indexer, work: work, logger: logger))
+        handler = ClusterIndexerServer(indexer: indexer, objects: objects)
     }
 
     private static func objectStore(_ indexer: ClusterIndexer, work: WorkQueue, logger: Logger)
@@ -129,11 +113,6 @@ package final class IndexerRuntime: Sendable {
     /// Runs until `stop`.
     package func run() async throws {
         let listen = settings.cluster.listen
-        let handler: any PeerRequestHandler =
-            switch mode {
-            case .registry(_, _, let requests): requests
-            case .cluster(_, let server): server
-            }
         let server = try await PeerServer.start(
             host: listen.host, port: listen.port, group: EventLoops.peers, store: store, handler: handler)
         let ready: Gauge = IndexerMetrics(metrics.registry).ready
@@ -149,9 +128,6 @@ package final class IndexerRuntime: Sendable {
         }
         logger.info("ready", metadata: ["version": "\(chunkdVersion)", "role": "indexer", "port": "\(server.port)"])
         await withTaskGroup(of: Void.self) { tasks in
-            if case .registry(let registry, let maker, let requests) = mode {
-                tasks.addTask { [self] in await requests.run { await make($0, maker, registry) } }
-            }
             tasks.addTask { [self] in
                 while !Task.isCancelled {
                     try? await Task.sleep(for: Self.identityInterval)
@@ -170,35 +146,8 @@ package final class IndexerRuntime: Sendable {
         logger.info("stopping")
         await server.drain(grace: .zero)
         await telemetry?.stop()
-        switch mode {
-        case .registry(let registry, _, _), .cluster(let registry, _): await registry.shutDown()
-        }
+        await client.shutDown()
         work.stop()
         disk.stop()
-    }
-
-    private func make(_ image: Reference, _ maker: IndexMaker, _ registry: RegistryClient) async -> Bool {
-        do {
-            // An indexer may run beside its registry without any configuration.
-            let made = try await registry.onBehalfOfPeer(for: image, allowsLocal: true) { [repository] in
-                try await maker.make(
-                    image, platform: .current,
-                    in: RegistryIndexStore(registry, repository.map { .ofIndexer($0) } ?? .ofImage(image)),
-                    annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: WallClock.seconds)]
-                ) { _, _ in }
-            }
-            metrics.indexes["made"].increment()
-            logger.info(
-                "index created",
-                metadata: [
-                    "image": "\(image)", "layers": "\(made.layers)", "reusedLayers": "\(made.reusedLayers)",
-                    "imageBytes": "\(made.imageSize)", "indexBytes": "\(made.indexSize)",
-                ])
-            return true
-        } catch {
-            metrics.indexes["failed"].increment()
-            logger.error("indexing failed", metadata: ["image": "\(image)", "error": "\(error)"])
-            return false
-        }
     }
 }

@@ -26,21 +26,19 @@ package final class ClusterIndexer: Sendable {
         let disk: WorkQueue
         let work: WorkQueue
         let metrics: AgentMetrics
-        let hashing: HashingMode
         let now: @Sendable () -> ContinuousClock.Instant
         let pause: @Sendable (Duration) async -> Void
         let report: @Sendable (Event) -> Void
 
         package init(
             signer: @escaping @Sendable () throws -> IndexMaker.Signer, disk: WorkQueue, work: WorkQueue,
-            metrics: AgentMetrics, hashing: HashingMode = .auto,
+            metrics: AgentMetrics,
             now: @escaping @Sendable () -> ContinuousClock.Instant = { .now },
             pause: @escaping @Sendable (Duration) async -> Void = { try? await Task.sleep(for: $0) },
             report: @escaping @Sendable (Event) -> Void
         ) {
             (self.signer, self.disk, self.work, self.metrics) = (signer, disk, work, metrics)
             (self.now, self.pause, self.report) = (now, pause, report)
-            self.hashing = hashing
         }
     }
 
@@ -253,7 +251,7 @@ package final class ClusterIndexer: Sendable {
         let signer: IndexMaker.Signer = try dependencies.signer()
         let intake = try LayerIntake(
             layer, backlog: capacity.backlog, needsIndex: state.store.record(record) == nil,
-            hashing: dependencies.hashing, work: dependencies.work, in: directory)
+            work: dependencies.work, in: directory)
         state.uploads[layer.digest] = Upload(
             peer: peer, offer: offer, layer: layer, record: record, signer: signer, intake: intake,
             lastPiece: dependencies.now())

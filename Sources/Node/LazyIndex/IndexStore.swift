@@ -1,5 +1,4 @@
 import ChunkCore
-import Integrity
 import OCISpec
 import RegistryClient
 
@@ -24,48 +23,37 @@ package protocol IndexStore: Sendable {
     ) async throws -> (artifact: Descriptor, list: IndexList)
 }
 
-/// A repository, mostly that of the image.
+/// The image's repository.
 package struct RegistryIndexStore: IndexStore {
     private let registry: RegistryClient
-    private let repository: IndexSearch.Repository
+    private let repository: Reference
 
-    package init(_ registry: RegistryClient, _ repository: IndexSearch.Repository) {
+    package init(_ registry: RegistryClient, _ repository: Reference) {
         self.registry = registry
         self.repository = repository
     }
 
-    package var source: IndexSearch.Repository? { repository }
+    package var source: IndexSearch.Repository? { .ofImage(repository) }
 
     package func put(_ blob: [UInt8], _ digest: Digest) async throws {
-        _ = try await registry.push(.bytes(blob), digest: digest, to: repository.reference)
+        _ = try await registry.push(.bytes(blob), digest: digest, to: repository)
     }
 
     package func attach(
         _ blobs: [Descriptor], artifactType: String, annotations: [String: String], to image: Descriptor
     ) async throws -> (artifact: Descriptor, list: IndexList) {
-        var subject: Descriptor? = image
-        var annotations: [String: String] = annotations
-        switch repository {
-        case .ofIndexer:
-            // Registries delete referrers whose subject is not in their repository.
-            subject = nil
-            annotations[LazyIndex.imageAnnotation] = image.digest.description
-            try await put(ReferrerManifest.configBytes, SHA256.hash(ReferrerManifest.configBytes))
-        case .ofImage(let reference):
-            do throws(RegistryError) {
-                let attached: RegistryClient.Attached = try await registry.attach(
-                    blobs, artifactType: artifactType, annotations: annotations, to: image, in: reference,
-                    owner: LazyIndex.signerAnnotation)
-                return (attached.manifest, attached.isListedByRegistry ? .registry : .tag)
-            } catch {
-                guard error.mayMeanImmutableTag,
-                    try await registry.referrers(of: image.digest, artifactTypes: [artifactType], in: reference)
-                        .isTagged
-                else { throw error }
-            }
+        do throws(RegistryError) {
+            let attached: RegistryClient.Attached = try await registry.attach(
+                blobs, artifactType: artifactType, annotations: annotations, to: image, in: repository,
+                owner: LazyIndex.signerAnnotation)
+            return (attached.manifest, attached.isListedByRegistry ? .registry : .tag)
+        } catch {
+            guard error.mayMeanImmutableTag,
+                try await registry.referrers(of: image.digest, artifactTypes: [artifactType], in: repository).isTagged
+            else { throw error }
         }
-        let artifact: ReferrerManifest = try ReferrerManifest(
-            of: blobs, artifactType: artifactType, annotations: annotations, subject: subject)
+        let artifact = try ReferrerManifest(
+            of: blobs, artifactType: artifactType, annotations: annotations, subject: image)
         try await tag(artifact, of: image.digest)
         return (artifact.descriptor, .tag)
     }
@@ -74,7 +62,7 @@ package struct RegistryIndexStore: IndexStore {
     private func tag(_ artifact: ReferrerManifest, of image: Digest) async throws {
         let signer: String? = artifact.descriptor.annotations[LazyIndex.signerAnnotation]
         for number in 1...IndexSearch.maxIndexes {
-            let tag: Reference = try repository.reference.at(.tag(IndexSearch.tag(number, of: image)))
+            let tag: Reference = try repository.at(.tag(IndexSearch.tag(number, of: image)))
             let old: FetchedManifest? = try await registry.manifestAtOrigin(tag)
             if old?.descriptor.digest == artifact.descriptor.digest { return }
             if let old {
@@ -99,7 +87,7 @@ package struct RegistryIndexStore: IndexStore {
         }
         throw RegistryError(
             .tooLarge,
-            "\(repository.reference.name) has \(IndexSearch.maxIndexes) lazy indexes of \(image), which is the limit: "
+            "\(repository.name) has \(IndexSearch.maxIndexes) lazy indexes of \(image), which is the limit: "
                 + "delete the tags from \(IndexSearch.tag(1, of: image)) on")
     }
 }

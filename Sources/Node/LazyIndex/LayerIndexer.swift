@@ -161,7 +161,7 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .wrongArchive(let layer, let expected, let found):
             "layer \(layer) unpacks to \(found), but the image's config says \(expected)"
         case .notPublished(let model) where !model.isInRegistry:
-            "\(model) is not in a registry: an indexer with indexer.store: cluster indexes it after its first mount"
+            "\(model) is not in a registry: the cluster's indexer indexes it after its first mount"
         case .notPublished(let model):
             "\(model) selects files: index the whole artifact, whose index serves every selection"
         case .noIndex(let image): "\(image) has no lazy index to reuse: index it first"

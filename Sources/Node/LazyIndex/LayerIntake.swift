@@ -25,8 +25,7 @@ final class LayerIntake: @unchecked Sendable {
     ///   - needsIndex: false if the upload only proves that a node has the layer.
     ///   - work: its free threads hash the layer and its archive.
     init(
-        _ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, hashing: HashingMode, work: WorkQueue,
-        in directory: String
+        _ layer: IndexProtocol.Layer, backlog: UInt64, needsIndex: Bool, work: WorkQueue, in directory: String
     ) throws {
         hasher = SideHasher(on: work)
         self.layer = layer
@@ -43,7 +42,7 @@ final class LayerIntake: @unchecked Sendable {
         let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
             compression: layer.compression, diffID: layer.diffID)
-        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: hashing, work: work)) }
+        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: .auto, work: work)) }
     }
 
     /// Overwrites the piece `capacity` bytes before, which must have been read.

@@ -76,15 +76,17 @@ package struct AgentSettings: Equatable, Sendable {
     }
 
     package struct Fetch: Equatable, Sendable {
+        /// Limit of memory for chunks between the network and the disk.
+        package static let memoryBytes: Int = 256 << 20
+        /// The number of concurrent requests that `memoryBytes` has room for: each may be receiving the largest chunk.
+        package static let maxRequests: Int = memoryBytes >> 22
+
         /// Requests in flight at once, over all images.
         package var parallel = 0
         package var isParallelAutomatic: Bool = false
-        package var memoryBytes: UInt64 = 0
-        /// The number of concurrent requests that `memoryBytes` has room for: each may be receiving the largest chunk.
-        package var maxRequests: Int { Int(memoryBytes >> 22) }
         /// URLs of web servers and buckets that have blobs as files.
         package var stores: [String] = []
-        package var rangeMaxBytes: UInt64 = 0
+        /// How long to try to fetch a chunk before its read fails. It follows from `Gate.deadline`.
         package var deadline = Duration.zero
         /// How long a read waits for unavailable sources. It has no effect unless it is longer than `Gate.deadline`.
         package var outageDeadline: Duration = .zero
@@ -113,7 +115,8 @@ package struct AgentSettings: Equatable, Sendable {
     /// Bytes of resident chunks; 0 means no quota.
     package struct Quota: Equatable, Sendable {
         package var highWaterBytes: UInt64 = 0
-        package var lowWaterBytes: UInt64 = 0
+        /// The size at which eviction stops.
+        package var lowWaterBytes: UInt64 { highWaterBytes / 10 * 9 }
         /// Percentage of the file system that stays free; 0 for none.
         package var minFreePercent = 0
     }
@@ -165,13 +168,9 @@ package struct AgentSettings: Equatable, Sendable {
         /// The user of chunkd, which may connect to the gate.
         package var agentUser = ""
         package var engine = EngineName.auto
-        package var hashing: HashingMode = .auto
-        package var shards = 0
         package var deadline = Duration.zero
         package var isDeadlineAutomatic: Bool = false
         package var agentAwayDeadline = Duration.zero
-        /// Kernel read-ahead of a mount.
-        package var readAheadBytes: UInt64 = 0
     }
 
     /// The service for containerd's snapshots.
@@ -187,20 +186,16 @@ package struct AgentSettings: Equatable, Sendable {
     package struct Indexer: Equatable, Sendable {
         /// The address at which nodes reach it; nil without one.
         package var address: ListenAddress?
-        /// `HOST[:PORT]/NAME` for the indexes; empty to store each beside its image.
+        /// `HOST[:PORT]/NAME` in which nodes look for indexes first; empty for none.
         package var repository = ""
         /// The identity with which it signs, in PEM.
         package var certFile = ""
         package var keyFile = ""
         /// The CAs of trusted indexers; empty for the gate's usual file.
         package var caFile = ""
-        package var store: IndexStore = .registry
         /// Limit of the indexer's own cache of indexes.
         package var cacheBytes: UInt64 = 0
     }
-
-    /// Where the indexer keeps what it makes.
-    package enum IndexStore: String, CaseIterable, Sendable { case registry, cluster }
 
     /// The service that issues certificates to the pods of a Kubernetes cluster, and its clients.
     package struct Issuer: Equatable, Sendable {
@@ -262,7 +257,7 @@ package struct AgentSettings: Equatable, Sendable {
 
     package var stateDirectory = ""
     package var runDirectory = ""
-    package var gateSocket = ""
+    package var gateSocket: String { runDirectory + "/gate.sock" }
     package var controlSocket = ""
     /// The address; nil when no metrics and no probes are served.
     package var metricsAddress: ListenAddress?
@@ -322,17 +317,13 @@ package struct AgentSettings: Equatable, Sendable {
 
     /// Sets the settings that follow from others.
     mutating func derive() {
-        if gateSocket.isEmpty { gateSocket = runDirectory + "/gate.sock" }
         if controlSocket.isEmpty { controlSocket = runDirectory + "/control.sock" }
         if snapshotter.socket.isEmpty { snapshotter.socket = runDirectory + "/snapshotter.sock" }
-        if quota.lowWaterBytes == 0 { quota.lowWaterBytes = quota.highWaterBytes / 10 * 9 }
-        // Deadlines that an operator has chosen keep their meaning.
-        if fetch.isOutageDeadlineAutomatic, !gate.isDeadlineAutomatic || fetch.deadline != .zero {
-            fetch.outageDeadline = .zero
-        }
+        // A deadline that an operator has chosen keeps its meaning.
+        if fetch.isOutageDeadlineAutomatic, !gate.isDeadlineAutomatic { fetch.outageDeadline = .zero }
         // This leaves time for the verdict on its way back, so that readers learn the reason and not only that time is
         // up.
-        if fetch.deadline == .zero { fetch.deadline = gate.deadline / 6 * 5 }
+        fetch.deadline = gate.deadline / 6 * 5
     }
 
     /// The options that give chunkgate these settings: `chunkctl gate-options`.
@@ -340,15 +331,11 @@ package struct AgentSettings: Equatable, Sendable {
         func milliseconds(_ time: Duration) -> String { "\(time.attoseconds / 1_000_000_000_000_000)ms" }
         return [
             "--state-dir", stateDirectory, "--run-dir", runDirectory, "--agent-user", gate.agentUser,
-            "--shards", String(gate.shards), "--deadline", milliseconds(gate.deadline),
-            "--agent-away-deadline", milliseconds(gate.agentAwayDeadline),
-            "--read-ahead", "\(gate.readAheadBytes >> 10)KiB",
+            "--deadline", milliseconds(gate.deadline), "--agent-away-deadline", milliseconds(gate.agentAwayDeadline),
         ]
             + (snapshotter.socket == runDirectory + "/snapshotter.sock"
                 ? [] : ["--snapshotter-socket", snapshotter.socket])
-            // A chunkgate of an earlier release does not know the option.
             + (gate.engine == .auto ? [] : ["--engine", gate.engine.rawValue])
-            + (gate.hashing == .auto ? [] : ["--hashing", gate.hashing.rawValue])
     }
 
     /// The options that give chunksnap these settings: `chunkctl snapshot-options`. Nil when containerd is not served.

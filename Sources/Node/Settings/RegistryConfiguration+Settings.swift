@@ -89,10 +89,10 @@ extension AgentSettings {
             // The scheduler limits its own range requests, so the first two limits only have to stay above what it allows
             // two repositories. Eight additional connections are for manifests, while readers use all of theirs.
             limits: TransferLimits(
-                onDemandPerOrigin: (fetch.isParallelAutomatic ? 2 * fetch.maxRequests : 0) + fetch.parallel + 8,
-                prefetchPerOrigin: (fetch.isParallelAutomatic ? 2 * fetch.maxRequests : 0) + fetch.parallel + 8,
+                onDemandPerOrigin: (fetch.isParallelAutomatic ? 2 * Fetch.maxRequests : 0) + fetch.parallel + 8,
+                prefetchPerOrigin: (fetch.isParallelAutomatic ? 2 * Fetch.maxRequests : 0) + fetch.parallel + 8,
                 bulkPerOrigin: fetch.isParallelAutomatic ? 2 * fetch.parallel : max(1, fetch.parallel / 2),
-                maxIdleConnections: max(32, 2 * fetch.maxRequests)),
+                maxIdleConnections: max(32, 2 * Fetch.maxRequests)),
             proxy: ProxySettings(
                 http: proxy.http.isEmpty ? nil : proxy.http, https: proxy.https.isEmpty ? nil : proxy.https,
                 noProxy: proxy.noProxy.split { $0 == "," || $0.isWhitespace }.map(String.init)))

@@ -3,7 +3,7 @@ import OCISpec
 
 /// One row of the table of settings: the single place that knows a setting's key, form, default and meaning.
 package struct Setting: Sendable {
-    /// camelCase, sections joined by dots: `fetch.rangeMax`.
+    /// camelCase, sections joined by dots: `quota.highWater`.
     package let key: String
     /// The form of a value, such as `size`.
     package private(set) var form: String
@@ -14,18 +14,18 @@ package struct Setting: Sendable {
     var environmentPath: [String]?
     /// Whether a reload applies a change. Otherwise the program must be restarted.
     var isReloaded = false
+    /// Whether only the Helm chart sets it. The reference and the example configuration leave it out.
+    package private(set) var isSetByChart: Bool = false
     /// Whether this setting has the same value in both arguments.
     let isSame: @Sendable (AgentSettings, AgentSettings) -> Bool
     /// Parses a text and stores the value. If the text is not valid, returns the form that was expected.
     let assign: @Sendable (_ text: String, _ into: inout AgentSettings) -> String?
 
-    /// `--fetch-range-max` for `fetch.rangeMax`.
-    package var flag: String { "--" + Self.words(path).joined(separator: "-").lowercased() }
-    /// `CHUNKD_FETCH_RANGE_MAX` for `fetch.rangeMax`.
+    /// `CHUNKD_QUOTA_HIGH_WATER` for `quota.highWater`.
     package var environmentName: String {
         "CHUNKD_" + Self.words(environmentPath ?? path).joined(separator: "_").uppercased()
     }
-    /// `["fetch", "rangeMax"]`.
+    /// `["quota", "highWater"]`.
     var path: [String] { key.split(separator: ".").map(String.init) }
 
     /// Returns this setting with another name in the environment.
@@ -50,6 +50,13 @@ package struct Setting: Sendable {
     func reloaded() -> Setting {
         var copy = self
         copy.isReloaded = true
+        return copy
+    }
+
+    /// Returns this setting as one that only the Helm chart sets.
+    func setByChart() -> Setting {
+        var copy = self
+        copy.isSetByChart = true
         return copy
     }
 

@@ -10,9 +10,9 @@ package struct SettingsError: Error, Equatable, Sendable, CustomStringConvertibl
     }
 
     package var code: Code
-    /// The setting as it was written, `fetch.rangeMax`; empty when the whole file is meant.
+    /// The setting as it was written, `quota.highWater`; empty when the whole file is meant.
     package var key: String
-    /// Place of the setting: `/etc/chunkd/config.yaml:12`, `CHUNKD_FETCH_RANGE_MAX` or `--fetch-range-max`.
+    /// Place of the setting: `/etc/chunkd/config.yaml:12` or `CHUNKD_QUOTA_HIGH_WATER`.
     package var origin: String
     /// The problem, the expected form, and the nearest known key.
     package var message: String

@@ -3,35 +3,33 @@ import Glibc
 import LinuxSystem
 import RegistryClient
 
-/// Reads the settings of a node from its file, the environment and flags. The environment is stronger than the file,
-/// and flags are stronger than both.
+/// Reads the settings of a node from its file and the environment. The environment is stronger than the file.
 ///
 /// Stateless: every `load` reads the file anew. This is blocking file I/O of at most 1 MiB, so call it at start, or not
 /// on the cooperative pool.
 package struct SettingsLoader: Sendable {
-    /// Command-line arguments without the program's name: only `--flag value` and `--flag=value`.
-    package var arguments: [String]
+    /// The value of `--config`.
+    package var file: String?
     package var environment: [String: String]
     /// The file that is read when neither `--config` nor `CHUNKD_CONFIG` names another. It may be missing.
     package var defaultFile: String
 
     package init(
-        arguments: [String] = [], environment: [String: String] = [:], defaultFile: String = SettingsTable.defaultFile
+        file: String? = nil, environment: [String: String] = [:], defaultFile: String = SettingsTable.defaultFile
     ) {
-        self.arguments = arguments
+        self.file = file
         self.environment = environment
         self.defaultFile = defaultFile
     }
 
-    /// All settings, checked. The first error found is thrown: flags, environment, file, then values.
+    /// All settings, checked. The first error found is thrown: environment, file, then values.
     package func load() throws(SettingsError) -> AgentSettings {
-        let flags = try Flags(arguments)
         try checkEnvironment()
-        let named = flags.file ?? environment[SettingsTable.fileEnvironmentName]
+        let named = file ?? environment[SettingsTable.fileEnvironmentName]
         let text = try Self.read(
             named ?? defaultFile, mayBeMissing: named == nil, what: "configuration", limit: YAMLDocument.maxBytes)
         let document = try YAMLDocument(text, file: named ?? defaultFile)
-        let sources = Sources(flags: flags, environment: environment, document: document)
+        let sources = Sources(environment: environment, document: document)
 
         var settings = AgentSettings()
         settings.warnings = document.warnings
@@ -65,17 +63,6 @@ package struct SettingsLoader: Sendable {
     }
 
     private static func checkTogether(_ settings: AgentSettings, origin: String) throws(SettingsError) {
-        if settings.quota.lowWaterBytes > settings.quota.highWaterBytes {
-            throw SettingsError(
-                .contradiction, key: "quota.lowWater", origin: origin,
-                "expected at most quota.highWater (\(SettingUnits.text(size: settings.quota.highWaterBytes))), "
-                    + "found \(SettingUnits.text(size: settings.quota.lowWaterBytes))")
-        }
-        if settings.fetch.deadline >= settings.gate.deadline {
-            throw SettingsError(
-                .contradiction, key: "fetch.deadline", origin: origin,
-                "expected less than gate.deadline (\(settings.gate.deadline)), found \(settings.fetch.deadline)")
-        }
         if settings.mirror.isOnly, !settings.mirror.enabled || settings.snapshotter.enabled {
             throw SettingsError(
                 .contradiction, key: "mirror.only", origin: origin,
@@ -98,6 +85,9 @@ package struct SettingsLoader: Sendable {
         let known = SettingsTable.all.map(\.environmentName) + [SettingsTable.fileEnvironmentName]
         for name in environment.keys.sorted() where name.hasPrefix("CHUNKD_") && !known.contains(name) {
             if Self.isServiceLink(name) { continue }
+            if let removed = RemovedSetting.all.first(where: { $0.environmentName == name }) {
+                throw removed.error(origin: name)
+            }
             throw SettingsError(
                 .unknownKey, key: "", origin: name,
                 "unknown environment variable; \(Suggestion.phrase(for: name, among: known))")

@@ -1,42 +1,12 @@
 import OCISpec
 
-/// Flags, checked against the table.
-struct Flags {
-    /// The value of `--config`.
-    private(set) var file: String?
-    /// The values of all other flags. The last one wins, as everywhere on a command line.
-    private(set) var values: [String: String] = [:]
-
-    init(_ given: [String]) throws(SettingsError) {
-        let known = SettingsTable.all.map(\.flag) + [SettingsTable.fileFlag]
-        var rest = given[...]
-        while let argument = rest.popFirst() {
-            guard argument.hasPrefix("--") else {
-                throw SettingsError(.unknownKey, origin: argument, "unexpected argument; settings are --flag value")
-            }
-            let parts = argument.split(separator: "=", maxSplits: 1, omittingEmptySubsequences: false).map(String.init)
-            guard known.contains(parts[0]) else {
-                throw SettingsError(
-                    .unknownKey, origin: parts[0],
-                    "unknown flag; \(Suggestion.phrase(for: parts[0], among: known))")
-            }
-            guard let value = parts.count == 2 ? parts[1] : rest.popFirst() else {
-                throw SettingsError(.wrongValue, origin: parts[0], "expected a value after it")
-            }
-            if parts[0] == SettingsTable.fileFlag { file = value } else { values[parts[0]] = value }
-        }
-    }
-}
-
-/// The three sources of a setting, strongest first.
+/// The two sources of a setting, strongest first.
 struct Sources {
-    let flags: Flags
     let environment: [String: String]
     let document: YAMLDocument
 
     /// The text from the strongest source of a setting, and its origin; nil when there is none.
     func text(of setting: Setting) -> (text: String, origin: String)? {
-        if let text = flags.values[setting.flag] { return (text, setting.flag) }
         if let text = environment[setting.environmentName] { return (text, setting.environmentName) }
         return document.values[setting.key]?.first.map { ($0, document.origin(of: setting.key)) }
     }

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// All settings. File keys, environment names, flags, defaults, checks and the documentation come from this table.
+/// All settings. File keys, environment names, defaults, checks and the documentation come from this table.
 package enum SettingsTable {
     /// The settings in the order of the documentation.
     package static let all: [Setting] = [
@@ -9,7 +9,6 @@ package enum SettingsTable {
             "Directory of the cache and the catalogue. The `fanotify` engine requires ext4, xfs or btrfs; other file systems use FUSE."
         ),
         .path("runDir", \.runDirectory, "/run/chunkd", "Directory of the sockets."),
-        .path("gateSocket", \.gateSocket, "", "Socket of chunkgate. Empty: `gate.sock` in `runDir`."),
         .path("controlSocket", \.controlSocket, "", "Socket of the control API. Empty: `control.sock` in `runDir`."),
         .address(
             "metrics.address", \.metricsAddress, "127.0.0.1:4711", "Address to serve /metrics, /livez and /readyz on."),
@@ -67,24 +66,13 @@ package enum SettingsTable {
             "fetch.parallel", \.fetch.parallel, \.fetch.isParallelAutomatic, 16, 1...256,
             "Maximum number of concurrent requests to one registry for readers. One repository may use half of them, and a quarter as many for read-ahead and prefetch. `auto`: 16, and more as the measured bandwidth and latency call for."
         ),
-        .size(
-            "fetch.memory", \.fetch.memoryBytes, "256MiB", mebibytes(64)...mebibytes(2048),
-            "Maximum memory for chunks between the network and the disk; used only while downloading. Concurrency grows to one request per 4MiB of it."
-        ),
         .directories(
             "fetch.stores", \.fetch.stores,
             "Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
-        .size(
-            "fetch.rangeMax", \.fetch.rangeMaxBytes, "32MiB", mebibytes(4)...mebibytes(64),
-            "Maximum size of one registry request. Adjacent chunks are fetched together up to this size."),
-        .duration(
-            "fetch.deadline", \.fetch.deadline, "0", .zero...(.seconds(3600)),
-            "How long to try to fetch a chunk before the read fails. Must be less than `gate.deadline`; 0 means 5/6 of it."
-        ),
         .automaticDuration(
             "fetch.outageDeadline", \.fetch.outageDeadline, \.fetch.isOutageDeadlineAutomatic, "10m",
             .zero...(.seconds(3600)),
-            "How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` or `fetch.deadline` is set."
+            "How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` is set."
         ),
         .rate(
             "limits.download", \.limits.downloadBytesPerSecond, "unlimited",
@@ -149,18 +137,14 @@ package enum SettingsTable {
         .text(
             "preheat.zoneLabel", \.preheat.zoneLabel,
             "Label that `zones` is matched against if `cluster.zone` is empty."
-        ).reloaded(),
+        ).reloaded().setByChart(),
         .duration(
             "preheat.refresh", \.preheat.refresh, "5m", .zero...(.seconds(31_536_000)),
             "How often to check whether the tag of a preheated image has moved. 0: never."
         ).reloaded(),
         .size(
             "quota.highWater", \.quota.highWaterBytes, "0", 0...(1 << 50),
-            "Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit."
-        ).reloaded(),
-        .size(
-            "quota.lowWater", \.quota.lowWaterBytes, "0", 0...(1 << 50),
-            "Cache size at which eviction stops. 0: 90% of `quota.highWater`."
+            "Maximum size of the cache. Above it, unmounted images are evicted down to 90% of it, least recently used first. 0: no limit."
         ).reloaded(),
         .percentage(
             "quota.minFree", \.quota.minFreePercent, 15, 0...90,
@@ -247,7 +231,7 @@ package enum SettingsTable {
             "Address of the cluster's indexer. This node asks it to index OCI images that have no lazy index."),
         .repository(
             "indexer.repository", \.indexer.repository,
-            "Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: the image's own repository, which requires push credentials for it."
+            "Repository in which nodes look for lazy indexes before the image's own. chunkd only reads it. Empty: none."
         ),
         .path(
             "indexer.certFile", \.indexer.certFile, "",
@@ -257,34 +241,38 @@ package enum SettingsTable {
             "indexer.caFile", \.indexer.caFile, "",
             "CAs of the indexers whose digests of S3 objects the agent trusts. Set it only if chunkgate's `--indexers` names another file than its default. Empty: that default."
         ),
-        .choice(
-            "indexer.store", \.indexer.store, .registry,
-            "`registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials."
-        ),
         .size(
             "indexer.cacheSize", \.indexer.cacheBytes, "4GiB", mebibytes(16)...(1 << 50),
-            "For the indexer itself: maximum size of its indexes with `indexer.store: cluster`. The least recently used are removed first."
+            "For the indexer itself: maximum size of its indexes. The least recently used are removed first."
         ),
         .address(
             "issuer.address", \.issuer.address, "off",
-            "Address of the certificate issuer. chunkd requests `cluster.certFile` from it and renews it."),
-        .path("issuer.tokenFile", \.issuer.tokenFile, "", "Bound service account token to present to the issuer."),
-        .name("issuer.audience", \.issuer.audience, "chunkd-issuer", "For the issuer itself: audience of the tokens."),
+            "Address of the certificate issuer. chunkd requests `cluster.certFile` from it and renews it."
+        ).setByChart(),
+        .path("issuer.tokenFile", \.issuer.tokenFile, "", "Bound service account token to present to the issuer.")
+            .setByChart(),
+        .name("issuer.audience", \.issuer.audience, "chunkd-issuer", "For the issuer itself: audience of the tokens.")
+            .setByChart(),
         .text(
             "issuer.secret", \.issuer.secret,
-            "For the issuer itself: Secret that holds the CA's key and certificate, `NAMESPACE/NAME`."),
+            "For the issuer itself: Secret that holds the CA's key and certificate, `NAMESPACE/NAME`."
+        ).setByChart(),
         .text(
             "issuer.configMap", \.issuer.configMap,
-            "For the issuer itself: ConfigMap in which it publishes the CA certificate, `NAMESPACE/NAME`."),
+            "For the issuer itself: ConfigMap in which it publishes the CA certificate, `NAMESPACE/NAME`."
+        ).setByChart(),
         .text(
             "issuer.nodeAccount", \.issuer.nodeAccount,
-            "For the issuer itself: service account of the agents, `NAMESPACE/NAME`."),
+            "For the issuer itself: service account of the agents, `NAMESPACE/NAME`."
+        ).setByChart(),
         .text(
             "issuer.indexerAccount", \.issuer.indexerAccount,
-            "For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer."),
+            "For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer."
+        ).setByChart(),
         .text(
             "issuer.holderDaemonSets", \.issuer.holderDaemonSets,
-            "For the issuer itself: DaemonSets whose agents are certified as holders, comma-separated."),
+            "For the issuer itself: DaemonSets whose agents are certified as holders, comma-separated."
+        ).setByChart(),
         .duration(
             "issuer.validity", \.issuer.validity, "24h", .seconds(30)...(.seconds(31_536_000)),
             "For the issuer itself: lifetime of a certificate. Clients renew it after two thirds."),
@@ -310,13 +298,6 @@ package enum SettingsTable {
             "How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS."
         )
         .inEnvironment(as: "engine"),
-        .choice(
-            "gate.hashing", \.gate.hashing, .auto,
-            "`batched` verifies up to eight chunks at once if the CPU has AVX2 or AVX-512. `single` uses only OpenSSL. `auto`: `batched` on x86 CPUs without SHA instructions."
-        )
-        .inEnvironment(as: "hashing"),
-        .number("gate.shards", \.gate.shards, 4, 1...32, "Number of fanotify groups that chunkgate opens.")
-            .inEnvironment(as: "shards"),
         .automaticDuration(
             "gate.deadline", \.gate.deadline, \.gate.isDeadlineAutomatic, "30s", .seconds(1)...(.seconds(3600)),
             "How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage."
@@ -325,10 +306,6 @@ package enum SettingsTable {
             "gate.agentAwayDeadline", \.gate.agentAwayDeadline, "120s", .seconds(1)...(.seconds(3600)),
             "How long a read may wait while chunkd is not running or hangs. Outside an outage, no read waits longer than both deadlines combined."
         ).inEnvironment(as: "agentAwayDeadline"),
-        .size(
-            "gate.readAhead", \.gate.readAheadBytes, "512KiB", (4 << 10)...(16 << 20),
-            "Kernel read-ahead of mounted images."
-        ).inEnvironment(as: "readAhead"),
     ]
 
     /// Keys of one entry of `registries`, in the order of the documentation: key, form, meaning.
@@ -355,7 +332,6 @@ package enum SettingsTable {
 
     /// The configuration file that is read when neither `--config` nor `CHUNKD_CONFIG` names one. It may be missing.
     package static let defaultFile = "/etc/chunkd/config.yaml"
-    package static let fileFlag = "--config"
     package static let fileEnvironmentName = "CHUNKD_CONFIG"
 
     /// Keys of the settings that differ, in the order of the documentation: those that a reload applies, or the others.
@@ -365,15 +341,15 @@ package enum SettingsTable {
         return keys
     }
 
-    /// The help text of all flags.
-    package static var flagHelp: String {
-        let file = "  \(fileFlag) <path>\n      Configuration file (default: \(defaultFile))"
-        let rows = all.map { setting in
-            let fallback = setting.defaultText.isEmpty ? "" : " (default: \(setting.defaultText))"
-            return "  \(setting.flag) <\(setting.form)>\n"
-                + Paragraph.wrapped("      \(setting.doc)\(fallback)", indent: 6)
-        }
-        return ([file] + rows).joined(separator: "\n")
+    /// The error for an argument of chunkd that is none of its options. If it names a setting, it says how to set that.
+    package static func error(forArgument argument: String) -> SettingsError {
+        let flag = String(argument.prefix { $0 != "=" })
+        func isNamed(_ key: String) -> Bool { key.lowercased().filter { $0 != "." } == flag.filter { $0 != "-" } }
+        if let removed = RemovedSetting.all.first(where: { isNamed($0.key) }) { return removed.error(origin: flag) }
+        let advice =
+            all.first { isNamed($0.key) }
+            .map { "set \($0.key) in the configuration file, or the variable \($0.environmentName)" }
+        return SettingsError(.unknownKey, origin: flag, "unknown argument; \(advice ?? "see chunkd --help")")
     }
 
     /// Whether a reload applies a change of the setting.

@@ -74,6 +74,9 @@ struct YAMLDocument {
                         .wrongValue, key: key, origin: "\(file):\(line)", "expected a section with keys")
                 }
                 try walk(section, prefix: path)
+            } else if let removed = RemovedSetting.all.first(where: { $0.key == key }) {
+                guard removed.isIgnoredInFile else { throw removed.error(origin: "\(file):\(line)") }
+                warnings.append("\(key): \(removed.message)")
             } else {
                 let known = SettingsTable.all.map(\.key) + ["registries"]
                 // A section, or a key in one.

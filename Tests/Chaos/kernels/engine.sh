@@ -128,7 +128,7 @@ try_removal() {
 try_long_read() {
     step "a long read fails in part, since the registry has a corrupt chunk"
     mount_image damaged
-    # What gate.readAhead: 4MiB does. With the default, no request is long enough to be split.
+    # What chunkgate's --read-ahead 4MiB does. With the default, no request is long enough to be split.
     for device in /sys/class/bdi/erofs-* /sys/class/bdi/7:* /sys/class/bdi/0:*; do
         [ ! -e "$device" ] || echo 4096 >"$device/read_ahead_kb"
     done

@@ -62,28 +62,30 @@ import Testing
 
         /// Every pod listens on the IPv4 wildcard, as by default.
         func start(
-            _ name: String, port: UInt16, _ arguments: [String], environment: [String: String]? = nil
+            _ name: String, port: UInt16, _ arguments: [String], settings: [String: String] = [:],
+            environment: [String: String]? = nil
         ) throws -> Pod {
             let state: String = "\(directory.path)/\(name)"
             let metricsPort: UInt16 = try Ports.free()
-            let common: [String] = [
-                Programs.path("chunkd"), "--user", "nobody", "--state-dir", state, "--run-dir", state + "-run",
-                "--metrics-address", "127.0.0.1:\(metricsPort)", "--cluster-listen", "0.0.0.0:\(port)",
-                "--cluster-advertise", host,
+            let common: [String: String] = [
+                "CHUNKD_STATE_DIR": state, "CHUNKD_RUN_DIR": state + "-run",
+                "CHUNKD_METRICS_ADDRESS": "127.0.0.1:\(metricsPort)", "CHUNKD_CLUSTER_LISTEN": "0.0.0.0:\(port)",
+                "CHUNKD_CLUSTER_ADVERTISE": host,
             ]
             return Pod(
                 process: try ProcessFixture(
-                    common + arguments, environment: environment ?? api.environment, logFile: state + ".log"),
+                    [Programs.path("chunkd"), "--user", "nobody"] + arguments,
+                    environment: common.merging(settings) { $1 }.merging(environment ?? api.environment) { $1 },
+                    logFile: state + ".log"),
                 state: state, peerPort: port, metricsPort: metricsPort)
         }
 
         func startIssuer() throws -> Pod {
             try start(
-                "issuer", port: issuerPort,
-                [
-                    "--role", "issuer", "--service-account-dir", api.directory.path, "--issuer-secret", "chunkd/ca",
-                    "--issuer-config-map", "chunkd/ca", "--issuer-node-account", "chunkd/agent",
-                    "--issuer-indexer-account", "chunkd/indexer",
+                "issuer", port: issuerPort, ["--role", "issuer", "--service-account-dir", api.directory.path],
+                settings: [
+                    "CHUNKD_ISSUER_SECRET": "chunkd/ca", "CHUNKD_ISSUER_CONFIG_MAP": "chunkd/ca",
+                    "CHUNKD_ISSUER_NODE_ACCOUNT": "chunkd/agent", "CHUNKD_ISSUER_INDEXER_ACCOUNT": "chunkd/indexer",
                 ])
         }
 
@@ -94,13 +96,14 @@ import Testing
             let name: String = String(node.prefix(16))
             let identity: String = "\(directory.path)/\(name)/agent/identity"
             let token: String = try directory.write(name + ".token", api.token(account: account, node: node))
-            let settings: [String] = [
-                "--issuer-address", address(issuerPort), "--issuer-token-file", token, "--cluster-ca-file",
-                directory.path + "/ca.crt", "--cluster-cert-file", identity + "/tls.crt", "--cluster-key-file",
-                identity + "/tls.key", "--cluster-seeds", address(seedPort), "--indexer-cert-file",
-                identity + "/signer.crt", "--indexer-key-file", identity + "/signer.key",
+            let settings: [String: String] = [
+                "CHUNKD_ISSUER_ADDRESS": address(issuerPort), "CHUNKD_ISSUER_TOKEN_FILE": token,
+                "CHUNKD_CLUSTER_CA_FILE": directory.path + "/ca.crt", "CHUNKD_CLUSTER_SEEDS": address(seedPort),
+                "CHUNKD_CLUSTER_CERT_FILE": identity + "/tls.crt", "CHUNKD_CLUSTER_KEY_FILE": identity + "/tls.key",
+                "CHUNKD_INDEXER_CERT_FILE": identity + "/signer.crt",
+                "CHUNKD_INDEXER_KEY_FILE": identity + "/signer.key",
             ]
-            return try start(name, port: try Ports.free(), arguments + settings, environment: environment)
+            return try start(name, port: try Ports.free(), arguments, settings: settings, environment: environment)
         }
 
         /// Forwards each connection to a random pod, as kube-proxy does.
@@ -177,7 +180,9 @@ import Testing
         let issuer = try cluster.startIssuer()
         let indexer = try cluster.startClient("indexer", account: "indexer", ["--role", "indexer"])
         let agent = try cluster.startClient(
-            "node-1", account: "agent", ["--indexer-address", cluster.address(indexer.peerPort)])
+            "node-1", account: "agent",
+            environment: cluster.api.environment.merging(["CHUNKD_INDEXER_ADDRESS": cluster.address(indexer.peerPort)])
+            { $1 })
         defer { for pod in [issuer, indexer, agent] { pod.process.stop() } }
         try #require(await eventually { await issuer.get("/readyz").status == 200 }, "\(issuer.process.log)")
         try cluster.mountBundle()

@@ -125,7 +125,6 @@ final class AgentFixture: Sendable {
         var settings = AgentSettings.defaults
         settings.stateDirectory = state
         settings.runDirectory = directory.path + "/run"
-        settings.gateSocket = directory.path + "/run/gate.sock"
         settings.controlSocket = directory.path + "/run/control.sock"
         settings.metricsAddress = nil
         for download in downloads {

@@ -27,6 +27,7 @@ def is_large(request):
 
 
 def test_nodes_in_turn(scene):
+    """With `indexer.address` and no choice of a store, the bucket serves the first node and the indexer, and no other node."""
     files = scene.put(scene.model(40))
     token = scene.scratch / "token"
     token.write_text(TOKEN)
@@ -102,7 +103,7 @@ def test_lost_indexer(scene):
     try:
         expect_files(scene.node.mount(scene.reference, **READER), files)
     finally:
-        scene.script("indexer", "start", "cluster")
+        scene.script("indexer", "start")
 
 
 def test_peer_with_wrong_bytes(scene):

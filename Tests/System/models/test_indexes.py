@@ -101,7 +101,7 @@ def test_index_advice(bed: Testbed) -> None:
     for source in (artifact, bed.reference):
         expect_error(bed.node, "chunkctl mount .* without a build", "image", "build", source, f"{REGISTRY}/test/built:1")
     expect_error(bed.node, "a destination is", "image", "build", bed.write(files), bed.reference)
-    expect_error(bed.node, "indexer.store: cluster", "image", "index", bed.reference, *options)
+    expect_error(bed.node, "indexes it after its first mount", "image", "index", bed.reference, *options)
     expect_error(bed.node, "whole artifact", "image", "index", f"{artifact}?include=*.json", *options)
     expect_error(bed.node, "only to container images", "image", "index", artifact, "--in-index", *options)
     chart = bed.push_manifest(config=bed.push_blob(b"{}", "application/vnd.cncf.helm.config.v1+json"),

@@ -83,7 +83,7 @@ def test_lazy_corrupt(bed: Testbed) -> None:
     """a corrupt chunk from the origin fails its read with EIO"""
     bed.is_reusable = False
     # Lets the read fail soon.
-    bed.nodes[2].configure("fetch.deadline: 5s")
+    bed.nodes[2].configure("gate.deadline: 6s")
     bed.restart(bed.nodes[2])
     files = bed.model(5)
     bed.publish(files)

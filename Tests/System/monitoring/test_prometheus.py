@@ -82,10 +82,12 @@ class PrometheusTests(unittest.TestCase):
         server.socket = context.wrap_socket(server.socket, server_side=True)
         self.api_objects = api_server_objects()
         self.enterContext(serving(server, self.api_objects))
+        (WORK / "issuer.yaml").write_text(json.dumps({
+            "cluster": {"listen": ISSUER}, "metrics": {"address": TARGETS["issuer"][0]},
+            "issuer": {"secret": "chunkd/ca", "configMap": "chunkd/ca", "nodeAccount": "chunkd/agent"}}))
         self.issuer = self.enterContext(running(
-            PROGRAMS / "chunkd", "--role", "issuer", "--config", "/dev/null", "--service-account-dir", account, "--cluster-listen", ISSUER,
-            "--metrics-address", TARGETS["issuer"][0], "--issuer-secret", "chunkd/ca", "--issuer-config-map", "chunkd/ca",
-            "--issuer-node-account", "chunkd/agent", stderr=subprocess.DEVNULL,
+            PROGRAMS / "chunkd", "--role", "issuer", "--config", WORK / "issuer.yaml", "--service-account-dir", account,
+            stderr=subprocess.DEVNULL,
             env={**ENVIRONMENT, "KUBERNETES_SERVICE_HOST": "127.0.0.1", "KUBERNETES_SERVICE_PORT": str(server.server_port)}))
 
     def request_certificate(self) -> str:
@@ -133,8 +135,11 @@ class PrometheusTests(unittest.TestCase):
         self.api_objects.clear()
         for _ in range(4):
             self.assertIn("the API server returned 404", self.request_certificate())
-        # The indexer cannot store the layers that it downloads.
-        (CLUSTER / "indexer/state/agent").chmod(0)
+        # The indexer can write the file that receives uploads, but cannot store their indexes.
+        cache = CLUSTER / "indexer/state/agent/indexes"
+        (cache / "upload").touch()
+        (cache / "upload").chmod(0o666)
+        cache.chmod(0o500)
         for image in images:
             mount(1, image)
         self.addCleanup(set_preheat_list, "[]")

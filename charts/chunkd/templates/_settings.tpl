@@ -96,23 +96,12 @@ other, nor what the chart adds for a pool. scripts/generate writes files/setting
 
 {{/* The checks of SettingsLoader.checkTogether. Argument: rules, and values by their dotted keys. */}}
 {{- define "chunkd.contradictions" -}}
-{{- $amounts := dict -}}
-{{- range list "quota.lowWater" "quota.highWater" "fetch.deadline" "gate.deadline" "cluster.retain" -}}
-{{- $text := get $.values . | toString -}}
-{{- if and (eq . "gate.deadline") (has $text (list "" "auto")) }}{{ $text = "30s" }}{{ end -}}
-{{- $_ := set $amounts . (include "chunkd.amount" (dict "rules" $.rules "text" $text) | float64) -}}
-{{- end -}}
+{{- $retained := include "chunkd.amount" (dict "rules" .rules "text" (get .values "cluster.retain")) | float64 -}}
 {{- $isOn := dict -}}
 {{- range list "mirror.enabled" "mirror.only" "snapshotter.enabled" -}}
 {{- $_ := set $isOn . (get $.values . | toString | lower | eq "true") -}}
 {{- end -}}
-{{- if gt (get $amounts "quota.lowWater") (get $amounts "quota.highWater") -}}
-{{- print "quota.lowWater: expected at most quota.highWater\n" -}}
-{{- end -}}
-{{- if ge (get $amounts "fetch.deadline") (get $amounts "gate.deadline") -}}
-{{- print "fetch.deadline: expected less than gate.deadline, which is 30s by default\n" -}}
-{{- end -}}
-{{- if and (get $isOn "mirror.only") (or (not (get $isOn "mirror.enabled")) (get $isOn "snapshotter.enabled") (get $amounts "cluster.retain")) -}}
+{{- if and (get $isOn "mirror.only") (or (not (get $isOn "mirror.enabled")) (get $isOn "snapshotter.enabled") $retained) -}}
 {{- print "mirror.only: expected mirror.enabled, and neither snapshotter.enabled nor cluster.retain\n" -}}
 {{- end -}}
 {{- if and (get $isOn "mirror.enabled") (not (regexMatch "[^, ]" (get .values "mirror.registries" | join ","))) -}}

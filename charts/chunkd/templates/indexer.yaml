@@ -90,11 +90,11 @@ spec:
           command:
             - /usr/bin/agent-start
             - --role=indexer
-            - --indexer-cert-file={{ $signer }}/tls.crt
-            - --indexer-key-file={{ $signer }}/tls.key
           {{- include "chunkd.imageFields" . | nindent 10 }}
           env:
             {{- include "chunkd.startEnv" . | nindent 12 }}
+            - {name: CHUNKD_INDEXER_CERT_FILE, value: {{ print $signer "/tls.crt" | quote }}}
+            - {name: CHUNKD_INDEXER_KEY_FILE, value: {{ print $signer "/tls.key" | quote }}}
             {{- if eq $mode "issuer" }}
             - {name: ISSUER_SERVICE, value: {{ include "chunkd.fullname" . }}-issuer}
             {{- end }}

@@ -21,7 +21,7 @@ enum RetentionSpaceCheck {
         return DoctorCheck(
             name: "retention space", status: .warn,
             found: "only \(usable >> 20) of \(budget >> 20) MiB of cluster.retain can be used, since retention leaves "
-                + "up to \(free) % of the disk free" + (isLimited ? " and the cache below quota.lowWater" : ""),
+                + "up to \(free) % of the disk free" + (isLimited ? " and the cache below 90% of quota.highWater" : ""),
             advice:
                 "only the kubelet removes containerd's unused images, by default once 85 % of the disk is used: set "
                 + "its imageGCHighThresholdPercent below \(100 - free) by the budget's part of the disk, or set its "

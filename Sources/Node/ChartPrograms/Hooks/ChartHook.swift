@@ -79,7 +79,7 @@ struct ChartHook: Sendable {
     /// The chart's schema cannot check everything that chunkd does.
     private func checkConfiguration() throws {
         try pod.write(try pod.required("CONFIGURATION") + "\n", to: "/tmp/config.yaml")
-        do { _ = try SettingsLoader(arguments: ["--config", pod.root + "/tmp/config.yaml"]).load() } catch {
+        do { _ = try SettingsLoader(file: pod.root + "/tmp/config.yaml").load() } catch {
             throw ProgramError("\(error)", exitStatus: 2)
         }
     }

@@ -25,8 +25,8 @@ final class UsedImages {
     /// Images in use count as used at the start of each such period, in seconds.
     private static let period: UInt64 = 3600
 
-    /// Time in which holders find an index: after this node's upload, or from an indexer that pulls by itself.
-    private static let indexTime: (uploaded: Duration, pulled: Duration) = (.seconds(30), .seconds(120))
+    /// Time in which holders find an index after this node's upload.
+    private static let indexTime: Duration = .seconds(30)
 
     private let opener: ImageOpener
     private let listing: GateListing
@@ -44,8 +44,7 @@ final class UsedImages {
 
     /// Whether the indexer, if there is one, may be about to provide the image's index.
     func expectsIndex(of image: Digest) -> Bool {
-        let time: Duration = opener.kinds.puller.offers == nil ? Self.indexTime.pulled : Self.indexTime.uploaded
-        return indexingAt[image].map { .now < $0 + time } == true
+        indexingAt[image].map { .now < $0 + Self.indexTime } == true
     }
 
     func noteUse(of image: Digest) async {

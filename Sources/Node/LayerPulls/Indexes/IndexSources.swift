@@ -44,23 +44,18 @@ package struct IndexSources: Sendable {
     private static let slowestRate: Double = 100_000
 
     private let dependencies: ImageDependencies
-    /// The indexer, if it keeps the cluster's indexes. It is asked before any repository.
+    /// Nil without an indexer. It is asked before any repository.
     private let indexer: IndexerClient?
     /// The repository where lazy indexes are looked for first.
     private let indexRepository: Reference?
-    /// Called with OCI images that have no lazy index.
-    let onMissingIndex: @Sendable (Reference) -> Void
     /// Nil without peers.
     package let exchange: MetadataExchange?
     package let lookups: LookupMemory = LookupMemory()
 
-    package init(
-        _ dependencies: ImageDependencies, indexer: IndexerClient? = nil, indexRepository: Reference? = nil,
-        onMissingIndex: @escaping @Sendable (Reference) -> Void
-    ) {
-        (self.dependencies, self.indexer, self.indexRepository, self.onMissingIndex) = (
-            dependencies, indexer, indexRepository, onMissingIndex
-        )
+    package init(_ dependencies: ImageDependencies, indexer: IndexerClient? = nil, indexRepository: Reference? = nil) {
+        self.dependencies = dependencies
+        self.indexer = indexer
+        self.indexRepository = indexRepository
         exchange = dependencies.cluster.map {
             MetadataExchange(
                 cluster: $0, content: dependencies.content, disk: dependencies.disk, gate: dependencies.gate)
@@ -128,8 +123,8 @@ package struct IndexSources: Sendable {
                 "image": "\(manifest.reference)", "repository": "\(repository.reference.name)",
                 "reason": "\(error.reason)", "error": "\(error)",
             ])
-        // The indexer must still hear of an image if only a former repository refuses. And many registries deny access
-        // to a repository that does not exist, as the indexer's does not before its first index.
+        // A former repository of the image may refuse for good. And many registries deny access to a repository that
+        // does not exist, as `indexer.repository` may not.
         let counts: Bool =
             switch repository {
             case .ofImage(let reference): reference.name == manifest.indexOrigins[0].name

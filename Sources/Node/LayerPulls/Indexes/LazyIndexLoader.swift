@@ -322,8 +322,6 @@ package struct LazyIndexLoader: Sendable {
                 "image": "\(progress.manifest.reference)", "lookup": "\(result.rawValue)",
                 "layers": "\(progress.missing.count)",
             ])
-        let origin: Reference = progress.manifest.indexOrigins[0]
-        if result != .refused, origin.isInRegistry { sources.onMissingIndex(origin) }
     }
 
     private func keepForPeers(_ progress: Progress) async {

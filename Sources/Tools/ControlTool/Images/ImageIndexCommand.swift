@@ -103,7 +103,7 @@ struct ImageIndexCommand: AsyncParsableCommand {
         } else if let to {
             producer = try maker(client, in: LayoutIndexStore(layout: LayoutArtifacts(path: to)), progress)
         } else {
-            producer = try maker(client, in: RegistryIndexStore(client, .ofImage(target)), progress)
+            producer = try maker(client, in: RegistryIndexStore(client, target), progress)
         }
         let work: Task<ImageIndexOutput, any Error> = Task {
             defer { progress.end() }
@@ -172,7 +172,7 @@ private struct IndexCarrier {
         for (artifact, manifest) in artifacts {
             try await check(LazyIndex(manifest, artifact: artifact), of: found.manifest, found.bytes, in: image)
         }
-        let place = RegistryIndexStore(client, .ofImage(image))
+        let place = RegistryIndexStore(client, image)
         var made: [IndexMaker.Made] = []
         for (artifact, manifest) in artifacts.reversed() {
             for blob in manifest.layers {

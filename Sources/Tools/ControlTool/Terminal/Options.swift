@@ -32,10 +32,9 @@ package struct ConnectionOptions: ParsableArguments {
 
     /// The configuration, as chunkd reads it.
     package func settings() throws -> AgentSettings {
-        var arguments: [String] = []
-        if let config { arguments += ["--config", config] }
-        if let socket { arguments += ["--control-socket", socket] }
-        return try SettingsLoader(arguments: arguments, environment: Environment.all).load()
+        var settings = try SettingsLoader(file: config, environment: Environment.all).load()
+        if let socket, !socket.isEmpty { settings.controlSocket = socket }
+        return settings
     }
 
     package func client() throws -> ControlClient { ControlClient(socketPath: try settings().controlSocket) }

@@ -14,7 +14,7 @@ package enum NodeChecks {
         checks.append(stateDirectory(settings.stateDirectory))
         checks.append(openFiles(hardLimit: DescriptorLimit.hard))
         let maxGroups: Int? = Int(text("/proc/sys/fs/fanotify/max_user_groups").filter { !$0.isWhitespace })
-        checks.append(groups(limit: maxGroups, shards: settings.gate.shards))
+        checks.append(groups(limit: maxGroups))
         checks.append(SocketChecks.gate(settings.gateSocket))
         if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
         if let port = MirrorCheck.foreignListener(settings) { checks.append(port) }
@@ -180,8 +180,10 @@ package enum NodeChecks {
                     + "a read that finds no free descriptor fails")
     }
 
-    /// Each shard is a group. `limit` is nil when the kernel does not tell it.
-    package static func groups(limit: Int?, shards: Int) -> DoctorCheck {
+    /// `limit` is nil when the kernel does not tell it.
+    package static func groups(limit: Int?) -> DoctorCheck {
+        // Each of chunkgate's shards is a group.
+        let shards = 4
         guard let limit else {
             return DoctorCheck(
                 name: "fanotify groups", status: .warn, found: "no /proc/sys/fs/fanotify",
@@ -190,7 +192,7 @@ package enum NodeChecks {
         let enough = limit >= 2 * shards
         return DoctorCheck(
             name: "fanotify groups", status: enough ? .ok : .fail, found: "\(limit) per user, \(shards) needed",
-            advice: enough ? "" : "sysctl fs.fanotify.max_user_groups=128, or lower gate.shards")
+            advice: enough ? "" : "sysctl fs.fanotify.max_user_groups=128")
     }
 
     /// A small text file of the kernel or distribution; empty when it cannot be read.

@@ -13,11 +13,11 @@ package enum SocketChecks {
             if error.errno == EPROTOTYPE {
                 return DoctorCheck(name: "chunkgate", status: .ok, found: "listening on \(path)")
             }
-            return unreachable("chunkgate", path, error, advice: "start chunkgate, or set runDir or gateSocket")
+            return unreachable("chunkgate", path, error, advice: "start chunkgate, or set runDir")
         }
         return DoctorCheck(
             name: "chunkgate", status: .fail, found: "another program is listening on \(path)",
-            advice: "set runDir or gateSocket")
+            advice: "set runDir")
     }
 
     /// Makes a real call. A connection alone proves nothing: chunkgate holds the socket while chunksnap is down.
