@@ -25,7 +25,7 @@ package struct AgentCommand: ParsableCommand {
 
             EXAMPLES:
               chunkd
-              chunkd --role indexer --config /etc/chunkd/indexer.yaml
+              chunkd --role indexer --config /etc/chunkd/indexer/config.yaml
             """,
         version: "chunkd \(chunkdVersion)")
 
