@@ -13,8 +13,6 @@ package struct NodeEvent: Codable, Equatable, Sendable {
     package enum Kind: String, Codable, CaseIterable, Sendable {
         case started
         case mounted, mountFailed, unmounted, imageRemoved
-        /// Only reported by 0.1.0 without chunksnap, which refused to unmount an image that containers use.
-        case unmountRefused
         /// Blobs became complete. No process of ours is on their read path any more.
         case fullyCached = "graduated"
         /// A reader got EIO or ENOSPC.

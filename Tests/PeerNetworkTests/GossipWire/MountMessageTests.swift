@@ -30,13 +30,11 @@ import Testing
         for message in messages { #expect(try MountMessage(bytes: message.encoded()) == message) }
     }
 
-    /// A rolling upgrade: the release before reads a request as a frame of gossip, and answers with one.
-    @Test func aNodeOfVersion1UnderstandsARequestAndIsUnderstood() throws {
+    /// A tracker verifies it that way.
+    @Test func aRequestIsAlsoAFrameOfGossip() throws {
         let item = try Self.content(1)
         let request = MountMessage(items: [item], seek: .init(blobs: [try Self.blob(1)], limit: 9))
         #expect(try GossipCodec.decode(request.encoded()).frame == GossipFrame(items: [item]))
-        let answer = try GossipCodec.encode(GossipFrame(items: [item]))
-        #expect(try MountMessage(bytes: answer) == MountMessage(items: [item]))
     }
 
     @Test func aFullAnswerFits() throws {

@@ -3,9 +3,6 @@ import ChunkCore
 /// Anti-entropy. Two nodes first compare one digest. If it differs, they compare 256 digests, one per bucket. Then one
 /// node lists its members in a few buckets that differ, in 19 bytes per member, and only the records that one of the
 /// two nodes lacks are sent. No list is kept between the steps.
-///
-/// Nodes of version 1 include content in their digests, so their digests differ from ours as long as there is content.
-/// Such a comparison brings nothing new, so it is not followed by further ones.
 extension Membership {
     mutating func startSync(_ now: Duration) {
         nextSync = now + jittered(configuration.syncInterval)

@@ -77,7 +77,7 @@ package enum GossipItem: Equatable, Sendable {
     case suspect(NodeName, incarnation: UInt64, accuser: NodeName)
     /// The accusation was not refuted in time. This is not signed, so it is only advice.
     case dead(NodeName, incarnation: UInt64, accuser: NodeName)
-    /// A node's record of a blob. In gossip it comes from nodes of version 1 only.
+    /// A node's record of a blob. Only announcements to trackers have it.
     case content(ContentItem)
 
     /// An upper bound of the item's encoded size; a test of `PeerWire` checks it.

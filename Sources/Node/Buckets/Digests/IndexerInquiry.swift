@@ -119,7 +119,7 @@ struct IndexerInquiry: Sendable {
         let response = try await link.post(
             ObjectProtocol.path, try OCIJSON.encode(query), ObjectProtocol.maxAnswerBytes)
         guard response.status == 200 else {
-            throw Failure(description: "status \(response.status): it may be of a release without buckets")
+            throw Failure(description: "status \(response.status)")
         }
         let answer: ObjectProtocol.Answer = try OCIJSON.decode(ObjectProtocol.Answer.self, from: response.body)
         guard answer.objects.count == query.objects.count else {

@@ -193,8 +193,6 @@ final class Trackers: MountHandler {
             let answer = try? await client.mount(body, to: endpoint, timeout: time)
         else { return nil }
         guard !answer.isEmpty, let message = try? MountMessage(bytes: answer) else { return [] }
-        // A tracker of version 1 sends records of nodes, which are signed.
-        if !message.items.isEmpty { gossip.receive(answer, from: node) }
         return view.state.withLock { [now = view.now] in
             $0.learn(message, about: Set(request.seek?.blobs ?? []), now: now)
         }
@@ -208,11 +206,8 @@ final class Trackers: MountHandler {
             return nil
         }
         gossip.post(.received(frame, from: peer))
-        if let seek = message.seek, seek.limit == 0 { return await ownRecords(of: seek.blobs) }
-        guard let seek = message.seek else {
-            let answer = view.state.withLock { $0.answerOfVersion1(frame.items, for: peer) }
-            return answer.items.isEmpty ? [] : try? answer.encoded()
-        }
+        guard let seek = message.seek else { return [] }
+        if seek.limit == 0 { return await ownRecords(of: seek.blobs) }
         let (named, calls) = view.state.withLock { [now = view.now] in $0.answer(seek, for: peer, now: now) }
         for pause in calls.isEmpty ? [] : [.zero, TrackerSchedule.secondExchange] {
             Task {

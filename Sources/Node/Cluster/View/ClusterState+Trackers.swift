@@ -7,8 +7,6 @@ import PeerNetwork
 extension ClusterState {
     /// Bytes of names in one answer: the limit of a message without its other fields.
     private static let answerBytes = 56 << 10
-    /// Limit of nodes named to a node of version 1. Each comes with its signed record of about 1 KiB.
-    private static let namedToVersion1 = 48
 
     /// Answers as a tracker of blobs. Also returns calls to the other trackers, so that all give the same answers.
     mutating func answer(
@@ -79,34 +77,8 @@ extension ClusterState {
             let records = ContentRecord.list(named.records, limit: named.nodes.count)
             found[named.blob] = zip(named.nodes, records).map { ContentIndex.Named(node: $0, record: $1) }
         }
-        // These items come from trackers of version 1.
-        for case .content(let item) in message.items where sought.contains(item.blob) && item.node != selector.own {
-            guard let record = try? ContentRecord(payload: item.payload) else { continue }
-            found[item.blob, default: []].append(.init(node: Rendezvous.hash(of: item.node), record: record))
-        }
         for (blob, nodes) in found { index.hear(blob, nodes, now: now) }
         return Set(found.filter { !$0.value.isEmpty }.keys)
-    }
-
-    /// The answer to a node of version 1, which has told its blobs: some nodes that are interested in the same ones, in
-    /// its format.
-    func answerOfVersion1(_ told: [GossipItem], for peer: NodeName) -> MountMessage {
-        var answer = MountMessage()
-        var named = 0
-        for case .content(let item) in told where item.node == peer && !item.isGone {
-            for node in index.named(item.blob, for: peer, limit: Self.namedToVersion1 - named).nodes {
-                guard let name = index.name(hash: node.node), let record = membership.member(name)?.record,
-                    let content = ContentItem(
-                        node: name, blob: item.blob, version: ContentVersion(boot: record.boot, counter: 1),
-                        payload: node.record.payload)
-                else { continue }
-                named += 1
-                answer.items += [.record(record), .content(content)]
-            }
-        }
-        // Records with long chains of certificates may not all fit.
-        while answer.items.reduce(0, { $0 + $1.byteBound }) > Self.answerBytes { answer.items.removeLast(2) }
-        return answer
     }
 }
 

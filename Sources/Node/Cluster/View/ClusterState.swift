@@ -43,7 +43,7 @@ struct ClusterState {
     /// Passes an event to the membership, and its changes to the index. Returns the directives that are left for the
     /// shell.
     mutating func take(_ event: Membership.Event, now: Duration) -> [Membership.Directive] {
-        // Nodes of version 1 gossip their content.
+        // Announcements to this tracker arrive as frames with content items.
         if case .received(let frame, let teller) = event { note(frame.items, from: teller, now) }
         return membership.handle(event, now: now).filter { directive in
             switch directive {

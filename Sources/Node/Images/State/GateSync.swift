@@ -23,7 +23,7 @@ import Prefetching
 ///    index and the origin. Every image is attached. Only those whose readers can miss a chunk are registered, and become
 ///    `served`; the others become `idle`. If that fails for an image with such readers, it becomes `refused`: they get
 ///    an error instead of waiting, and `retryRefused` tries again.
-/// 3. **Share** (`shareAll`). The images are announced to peers. Pulls wait for this stage.
+/// 3. **Share** (`shareAll`). The images are announced to peers. Pulls wait for this stage, for a limited time.
 ///
 /// Blocked readers come first: their images are restored out of turn, and stages 2 and 3 pause briefly for them. Later,
 /// the gate's notices report what containerd mounts and removes, and an image is reopened if its data gets damaged.
@@ -463,7 +463,7 @@ package final class GateSync {
         }
     }
 
-    /// Also waits for stage 3. The caller must hold no image's lock, since the stages take them all.
+    /// Also waits briefly for stage 3. The caller must hold no image's lock, since the stages take them all.
     package func waitUntilReadyToPull() async throws {
         try await waitUntilSynced()
         await dependencies.cluster?.waitUntilRestored()

@@ -89,8 +89,6 @@ package enum GossipCodec {
                 $0.buckets = Data(buckets)
                 $0.nameHashes = entries.map(\.nameHash)
                 $0.incarnations = entries.map(\.incarnation)
-                // Version 1 compares digests of content, and does not read a summary without them.
-                $0.contents = [UInt64](repeating: 0, count: entries.count)
                 $0.gone = entries.map(\.isGone)
             }
         case .syncReply(let wants, let isPartial):

@@ -41,7 +41,7 @@ package struct MountMessage: Equatable, Sendable {
         }
     }
 
-    /// Maximum size of a message in bytes, as in version 1.
+    /// Maximum size of a message in bytes.
     package static let maxBytes = GossipCodec.maxFrameBytes
     /// Maximum number of blobs that one message asks about or answers for.
     package static let maxBlobs = 512
