@@ -48,13 +48,9 @@ import Testing
         ContainerdCheck.judge(ContainerdConfiguration(dump: text), socket: socket, startsWithNode: startsWithNode)
     }
 
-    @Test(arguments: [version2, version3]) func aRuntimeClassOfItsOwnIsFine(text: String) {
-        let check = judge(text + Self.plugin)
-        #expect(
-            check?.status == .ok && check?.found == "uses chunkd for runtime class chunkd",
-            "\(String(describing: check))")
-        // It does not matter then whether chunksnap starts first.
-        #expect(judge(text + Self.plugin, startsWithNode: false)?.status == .ok)
+    @Test(arguments: [version2, version3]) func aRuntimeHandlerAloneIsReported(text: String) {
+        let check = judge(text + Self.plugin, startsWithNode: false)
+        #expect(check?.status == .warn && check?.advice.hasPrefix("make it the default") == true)
     }
 
     @Test(arguments: [version2, version3]) func aNodeThatWouldLockItselfOutIsRecognised(text: String) {
@@ -77,19 +73,18 @@ import Testing
     }
 
     @Test func whatMakesImagesFailIsRecognised() {
-        let silent = (Self.version3 + Self.plugin).replacing("annotations = false", with: "annotations = true")
+        let version2 = Self.version2.replacing("overlayfs", with: "chunkd")
+        let version3 = Self.version3.replacing("overlayfs", with: "chunkd")
+        let silent = (version3 + Self.plugin).replacing("annotations = false", with: "annotations = true")
         #expect(judge(silent)?.advice.contains("disable_snapshot_annotations") == true)
         #expect(judge(silent + "\n  enable_remote_snapshot_annotations = \"true\"")?.status == .ok)
-        let elsewhere = Self.version3.replacing("platform = ''\n        snapshotter = 'chunkd'", with: "")
-        #expect(
-            elsewhere != Self.version3 && judge(elsewhere + Self.plugin)?.advice.contains("runtime_platforms") == true)
         let rebase = Self.plugin.replacing("type =", with: "capabilities = [\"rebase\"]\n type =")
-        #expect(judge(Self.version3 + rebase)?.status == .fail)
+        #expect(judge(version3 + rebase)?.status == .fail)
         let remap = Self.plugin.replacing("type =", with: "capabilities = [\"remap-ids\"]\n type =")
-        #expect(judge(Self.version3 + remap)?.status == .ok)
-        #expect(judge(Self.version2 + remap)?.advice.contains("remap-ids") == true)
+        #expect(judge(version3 + remap)?.status == .ok)
+        #expect(judge(version2 + remap)?.advice.contains("remap-ids") == true)
         let rootless = Self.plugin.replacing("root =", with: "other =")
-        #expect(judge(Self.version3 + rootless)?.status == .warn)
+        #expect(judge(version3 + rootless)?.status == .warn)
         #expect(judge("version = 3\n" + Self.plugin)?.status == .warn, "known, and used by nothing")
     }
 }

@@ -53,11 +53,11 @@ import Testing
     ]
 
     enum Story: CaseIterable, Sendable {
-        case installation, busyInstallation, supervision, addingTheClass, leaving, busyK3s
+        case installation, busyInstallation, supervision, anotherSocket, leaving, busyK3s
 
-        var isInstalled: Bool { [.supervision, .addingTheClass, .leaving].contains(self) }
+        var isInstalled: Bool { [.supervision, .anotherSocket, .leaving].contains(self) }
         var variables: [String: String] {
-            ["CONTAINERD_REGISTER": "\(self == .addingTheClass)", "LEAVING": "\(self == .leaving)"]
+            ["SNAPSHOTTER_SOCKET": self == .anotherSocket ? "/run/other.sock" : "", "LEAVING": "\(self == .leaving)"]
         }
     }
 

@@ -23,7 +23,7 @@ import Testing
             testDescription: "broken chunksnap", isInstalled: false, prepare: { $0.isSnapshotterBroken = true },
             restarts: 2),
         Story(testDescription: "upgrade", prepare: { $0.version = "newer" }, restarts: 0),
-        Story(testDescription: "adding the class", variables: ["CONTAINERD_REGISTER": "true"], restarts: 1),
+        Story(testDescription: "another socket", variables: ["SNAPSHOTTER_SOCKET": "/run/other.sock"], restarts: 1),
         Story(testDescription: "leaving", prepare: { $0.hasLazy = true }, variables: ["LEAVING": "true"], restarts: 1),
         // One restart ends the creation of containers on chunkd, and the other unloads it.
         Story(testDescription: "removal", prepare: { $0.hasLazy = true }, action: .remove(byTimer: true), restarts: 2),

@@ -160,9 +160,11 @@ private struct ModelData {
         #expect(data.findings == behind.map { $0.rawValue + (fates[$0] == 2 ? " was lost" : " is an older copy") })
     }
 
-    @Test func aRuntimeClassIsReconciledAtBoot() async throws {
+    @Test func aSnapshotterThatIsNotTheDefaultIsReconciledAtBoot() async throws {
         let node = try ModelNode(.kubeadm)
-        try await node.run(.install, ["CONTAINERD_DEFAULT": "false", "CONTAINERD_REGISTER": "true"])
+        try await node.run()
+        node.hasContainers = true
+        try await node.run(.install, ["CONTAINERD_DEFAULT": "false"])
         var steps: [Step] = []
         node.onStep = { steps.append($0) }
         node.boot()

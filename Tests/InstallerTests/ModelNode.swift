@@ -70,7 +70,7 @@ final class ModelNode: Machine {
     /// Runs the installer with the README's values and these, and then what it has made systemd start.
     @discardableResult
     func run(_ action: DesiredState.Action = .install, _ variables: [String: String] = [:]) async throws -> Ending {
-        let usual = ["CONTAINERD_DEFAULT": "true", "CONTAINERD_RESTART": "true", "CONTAINERD_REGISTRY_ACCESS": "true"]
+        let usual = ["CONTAINERD_DEFAULT": "true"]
         let given = usual.merging(layout.variables) { $1 }.merging(variables) { $1 }
         let isInPod = action == .install || action == .prepareImage
         desired = try DesiredState(action, variables: isInPod ? given : try #require(disk[paths.settings]).assignments)
@@ -122,8 +122,7 @@ final class ModelNode: Machine {
         node.release.newPrograms = Set(Paths.programs.filter { disk[paths.program($0)] != version })
         node.release.shipped = Dictionary(uniqueKeysWithValues: Paths.shipped.map { ($0, "[Unit]") })
         node.release.gateOptions = .given("--state-dir \(desired.stateDirectory) --run-dir \(desired.runDirectory)")
-        node.release.snapshotOptions =
-            desired.usesSnapshotter ? .given("--state-dir \(desired.stateDirectory)") : .disabled
+        node.release.snapshotOptions = desired.isDefault ? .given("--state-dir \(desired.stateDirectory)") : .disabled
         let unit = unitText
         node.runtime.overridesChunkd = unit.overridesChunkd
         node.runtime.platform = platform

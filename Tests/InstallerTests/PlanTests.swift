@@ -5,9 +5,7 @@ import Testing
 @testable import NodeTestSupport
 
 @Suite struct PlanTests {
-    private static let off = [
-        "CONTAINERD_DEFAULT": "false", "CONTAINERD_RESTART": "false", "CONTAINERD_REGISTRY_ACCESS": "false",
-    ]
+    private static let off = ["CONTAINERD_DEFAULT": "false"]
 
     private func installed(_ layout: Layout = .kubeadm, _ variables: [String: String] = [:]) async throws -> ModelNode {
         let node = try ModelNode(layout)
@@ -88,12 +86,11 @@ import Testing
                 try configured("[RUNTIME.containerd.runtimes.kata]\nsnapshotter = 'devmapper'")
             ),
             ("already has a snapshotter", try configured("[proxy_plugins.chunkd]")),
-            ("already has a runtime", try configured("[RUNTIME.containerd.runtimes.chunkd]")),
         ]
         for (reason, change) in cases {
             let node = try ModelNode(.kubeadm)
             (node.change, node.stepsLeft) = (change, 0)
-            let failure = try await node.run(.install, ["CONTAINERD_REGISTER": "true"]).failure
+            let failure = try await node.run().failure
             #expect(failure.contains(reason) && failure.contains(". Nothing was changed on this node"))
         }
         var old = Layout.k3s
@@ -120,7 +117,7 @@ import Testing
         #expect(desired.isLeaving && (desired.leaseSeconds == DesiredState.leavingLeaseSeconds) != keepsInstallation)
     }
 
-    @Test(arguments: [off, off.merging(["CONTAINERD_REGISTER": "true"]) { $1 }, ["LEAVING": "true"]])
+    @Test(arguments: [off, ["LEAVING": "true"]])
     func theNamespaceIsLabeledWhileChunkdIsTheDefault(variables: [String: String]) async throws {
         let node = try await installed()
         #expect(node.isLabeled)
@@ -187,11 +184,32 @@ import Testing
     @Test func containerdIsNotRestartedWithoutConsent() async throws {
         let node = try await installed(.kubeadm, Self.off)
         #expect(Set(node.active.keys) == [Units.gate, Units.lease] && node.disk[node.platform.dropIn] == nil)
-        let variables = Self.off.merging(["CONTAINERD_REGISTER": "true"]) { $1 }
-        #expect(try await node.run(.install, variables) == .finished(.incomplete))
-        node.startContainerd()
-        #expect(try await node.run(.install, variables) == .done && node.settings?.hasClass == true)
         #expect(try await node.run(.remove(byTimer: false)) == .done && node.restarts == 0)
+    }
+
+    /// As `containerd.register` of 0.5.0 has left it, with pods in the class.
+    @Test(arguments: [false, true], [off, [:], ["LEAVING": "true"]])
+    func aStoredRuntimeHandlerStaysUntilTheRemoval(wasDefault: Bool, variables: [String: String]) async throws {
+        let node = try ModelNode(.kubeadm)
+        let before = node.disk
+        try await node.run()
+        var stored = try #require(node.settings)
+        stored.hasClass = true
+        stored.isDefault = wasDefault
+        node.disk[node.paths.containerd] = stored.text
+        if !wasDefault { node.disk[node.paths.wasDefault] = nil }
+        node.startContainerd()
+        node.hasContainers = true
+        node.restarts = 0
+        node.version = "newer"
+
+        for _ in 0..<2 { #expect(try await node.run(.install, variables) == .done) }
+        #expect(node.settings?.hasClass == true && node.settings?.isDefault == variables.isEmpty && node.startsPods)
+        #expect(node.restarts == (wasDefault && variables.isEmpty ? 0 : 1) && node.active[Units.snapshotter] != nil)
+        #expect(node.settings?.hostsDirectory == (variables.isEmpty ? node.paths.hosts : ""))
+        node.hasContainers = false
+        #expect(try await node.run(.remove(byTimer: false)) == .done)
+        #expect(node.disk == before && node.applied == nil)
     }
 
     @Test func whatIsInUseStays() async throws {

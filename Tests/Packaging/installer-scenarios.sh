@@ -1,7 +1,7 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
-scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image takes_over restarts_gate
+scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image takes_over refuses_old_release
     takes_over_earlier keeps_link_counts stands_by embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
@@ -61,7 +61,7 @@ files() {
 pod() {
     await serves_pods
     on unshare --mount --propagation slave sh -c 'mount --rbind / /host && eval "$0" && exec unshare --pid --fork --kill-child --mount-proc env "$@"' \
-        "${MOUNTS:-:}" CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=true "$@" >"$work/said" 2>&1
+        "${MOUNTS:-:}" CHUNKD_CONFIG=/etc/pod.yaml CONTAINERD_DEFAULT=true "$@" >"$work/said" 2>&1
 }
 installs() { pod "$@" chunkgate-host install || fail "the installation failed"; }
 # start_pod COMMAND…: in the background.
@@ -193,16 +193,16 @@ rolls_back() {
     [ ! -e "$root/etc/systemd/system/containerd.service.d" ] || fail "the rejected settings stay for the next boot"
     # Other values are tried.
     echo "sed -i 's/default_runtime_name = .*/default_runtime_name = \"absent\"/' \"\$2\"" >"$work/disk/before-start"
-    is_rejected "the CRI does not load" CONTAINERD_REGISTER=true
+    is_rejected "the CRI does not load" SNAPSHOTTER_SOCKET=/run/chunkd/other.sock
     rm "$work/disk/before-start"
-    installs CONTAINERD_REGISTRY_ACCESS=false
+    installs
     restarts 1 "settings that work"
     [ ! -e "$root/opt/chunkd/containerd-rejected" ] || fail "an earlier rejection is still recorded"
 
-    leaves CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false
+    leaves CONTAINERD_DEFAULT=false
     restarts 1 "returning to overlayfs"
     printf '%s\n' '[Unit]' RefuseManualStop=yes >"$root/etc/systemd/system/containerd.service.d/refuse.conf"
-    if pod CONTAINERD_{DEFAULT,RESTART,REGISTRY_ACCESS}=false chunkgate-host install; then fail "a failed restart counts as success"; fi
+    if pod CONTAINERD_DEFAULT=false chunkgate-host install; then fail "a failed restart counts as success"; fi
     said 'did not restart without chunkd'
     rm -r "$root/etc/systemd/system/containerd.service.d"
     on systemctl daemon-reload
@@ -449,26 +449,29 @@ take_over() {
 }
 
 gate_pid() { on systemctl show -P MainPID chunkgate; }
-# upgrade_old_gate SED_SCRIPT: installs a gate without CAP_SETUID, and with these further changes of its unit, and upgrades it.
-upgrade_old_gate() {
-    local unit=$repository/packaging/systemd/chunkgate.service program=$root/opt/chunkd/bin/chunkgate
-    # Earlier releases chose fanotify even without a descriptor store.
-    sed "s/^.Service.$/&\nEnvironment=CHUNKGATE_DESCRIPTOR_STORE=1/; /CAP_SETUID/d; $1" "$unit" >"$root/usr/share/chunkd/chunkgate.service"
-    installs
-    old_gate=$(gate_pid)
-    cp "$unit" "$root/usr/share/chunkd/"
-    # One more byte makes it another release.
-    cp "$program" "$program.old" && echo >>"$program.old" && mv "$program.old" "$program"
-    installs
+# pretend VERSION: the installed chunkgate is of that release, whatever runs.
+pretend() {
+    printf '#!/bin/sh\necho chunkgate %s\n' "$1" | install /dev/stdin "$root/opt/chunkd/bin/earlier"
+    mv "$root/opt/chunkd/bin/earlier" "$root/opt/chunkd/bin/chunkgate"
 }
-restarts_gate() {
-    upgrade_old_gate '/^FileDescriptorStoreMax/d; /^NotifyAccess/d'
-    said "cannot be restarted safely"
-    [ "$(gate_pid)" = "$old_gate" ] || fail "chunkgate was killed without a descriptor store"
-    removes
-    upgrade_old_gate ''
-    said "chunkgate was restarted"
-    (($(on sed -n 's/^CapBnd:./0x/p' "/proc/$(gate_pid)/status") & 0x80)) || fail "chunkgate lacks CAP_SETUID after the upgrade"
+refuses_old_release() {
+    local gate
+    import 1
+    installs
+    await has_settled
+    gate=$(gate_pid)
+    mount_root chunkd
+    pretend "$("$repository/scripts/version" previous)"
+    installs
+    [ "$(gate_pid)" = "$gate" ] || fail "an upgrade from the previous release replaces the supervisor"
+    pretend 0.4.0
+    ! pod chunkgate-host install || fail "an old release is upgraded under a container"
+    said "chunkd 0.4.0 is running"
+    grep -q 0.4.0 "$root/opt/chunkd/bin/chunkgate" || fail "a refused upgrade replaces chunkgate"
+    on systemctl is-active --quiet chunksnap || fail "a refused upgrade stops chunksnap"
+    remove_root chunkd
+    installs
+    [ "$(gate_pid)" != "$gate" ] || fail "the old chunkgate still runs on a drained node"
     is_default || fail "containerd has lost chunkd"
     removes
 }
@@ -541,14 +544,6 @@ stands_by() {
     ! on systemctl is-active --quiet chunkd-standby || fail "the standby agent does not give way"
     on rm $losses || fail "the standby agent has taken the pod's reports of losses"
 
-    # A rollback installs a chunksnap without the command `standby`.
-    on systemctl start chunkd-standby
-    on sh -c 'cd /opt/chunkd/bin && cp /usr/bin/true earlier && mv earlier chunksnap'
-    await on sh -c '! systemctl is-active chunkd-standby chunkd-standby-monitor'
-    ! on find /opt/chunkd /etc/systemd/system -name '*standby*' | grep . || fail "a rollback leaves these files"
-    start_pod chunkgate-host supervise
-    await on systemctl is-active chunkd-standby-monitor
-    end_pod
     on systemctl start chunkd-standby
     removes
     rm -r "$list" "$root/etc/chunkd"

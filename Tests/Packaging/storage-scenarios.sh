@@ -300,9 +300,9 @@ mark_pulled() {
 lists() { [ "$(ctr images ls -q | sed -n 's|^registry.test/preloaded-\(.*\):1|\1|p' | xargs)" = "$1" ] || fail "$2"; }
 has_no_links() { [ -z "$(find "$work/disk/containerd" -path '*/fs/*' -type f -links +1)" ] || fail "$1: files have hard links"; }
 # Images without their layers do not fit while a container uses chunkd. Those of a registry are left to the kubelet, and the
-# others return the node to overlayfs, or are reported if chunkd is only a class.
+# others return the node to overlayfs.
 lacks_room() {
-    local class=(CONTAINERD_DEFAULT=false CONTAINERD_REGISTER=true) table=$cri.containerd
+    local table=$cri.containerd
     power_off
     truncate -s 1G "$work/ext4"
     mkfs.ext4 -q "$work/ext4"
@@ -335,24 +335,12 @@ lacks_room() {
     lists '1 3 4' "not only the image of a registry was removed"
     has_unpacked overlayfs 3 || fail "overlayfs lacks an image"
     on test -e /run/root-chunkd/layer-5 || fail "the container has lost its files"
-
-    installs "${class[@]}"
-    await has_settled
-    remove_root chunkd
-    mark_pulled 4
-    installs "${class[@]}"
-    has_no_links "as a class"
-    said 'pods of the runtime class cannot use some preloaded or pinned images'
-    lists '1 3 4' "an image was removed although no pod of the class runs"
-    mount_root chunkd
-    installs "${class[@]}"
-    lists '1 3' "the image of a registry stays although a pod of the class may need it"
     remove_root chunkd
 
     rm "$work/disk/containerd/ballast"
     installs
     await has_settled
-    works 2 "with room"
+    works 3 "with room"
     has_no_links "with room"
     removes
     configure

@@ -29,10 +29,9 @@ package struct DesiredState: Equatable, Sendable {
     package let gid: UInt32
     package let leaseSeconds: Int
     package let removesState: Bool
-    package let hasClass: Bool
+    /// Whether chunkd is containerd's default snapshotter. The agent then has containerd's access to registries.
     package let isDefault: Bool
-    package let mayRestart: Bool
-    package let hasRegistryAccess: Bool
+    /// Whether the node's own `hosts.toml` files name the mirror, for a containerd that stays on overlayfs.
     package let installsMirror: Bool
     /// Whether the node returns to overlayfs and completes its images, before an uninstall or an upgrade.
     package let isLeaving: Bool
@@ -78,9 +77,6 @@ package struct DesiredState: Equatable, Sendable {
         // A node image is prepared for the chart's containerd.defaultSnapshotter=true.
         isDefault = try flag("CONTAINERD_DEFAULT", action == .prepareImage)
         removesState = try flag("REMOVE_STATE", true)
-        hasClass = try flag("CONTAINERD_REGISTER")
-        mayRestart = try flag("CONTAINERD_RESTART", isDefault)
-        hasRegistryAccess = try flag("CONTAINERD_REGISTRY_ACCESS", isDefault && action == .prepareImage)
         installsMirror = try flag("CONTAINERD_MIRROR")
         isLeaving = try flag("LEAVING")
         let keepsInstallation = try flag("KEEPS_INSTALLATION")
@@ -115,16 +111,8 @@ package struct DesiredState: Equatable, Sendable {
         return path
     }
 
-    package var usesSnapshotter: Bool { isDefault || hasClass }
-
     /// chunksnap has the number after chunkd's, and chunkd's group.
     var snapshotterUser: String { "\(uid + 1):\(gid)" }
-
-    func settings(hasClass: Bool, isDefault: Bool, hasHosts: Bool) -> ContainerdSettings {
-        ContainerdSettings(
-            socket: snapshotterSocket, stateDirectory: stateDirectory, hasClass: hasClass, isDefault: isDefault,
-            hostsDirectory: hasHosts ? paths.hosts : "")
-    }
 
     /// The text of HOST_DIR/settings.
     package var stored: String {

@@ -1,4 +1,4 @@
-package import ChunkCore
+import ChunkCore
 
 /// A node at one moment: all that the planner knows.
 package struct Node: Equatable, Sendable {

@@ -65,7 +65,7 @@ package struct ContainerRuntime: Sendable {
 
     /// Pulls an image. Returns its id.
     /// - Parameters:
-    ///   - pod: the pod that it is for, as the kubelet says. containerd then knows the runtime class.
+    ///   - pod: the pod that it is for, as the kubelet says.
     ///   - timeout: the time to try again while containerd cannot reach its snapshotter.
     @discardableResult
     package func pull(
@@ -97,20 +97,16 @@ package struct ContainerRuntime: Sendable {
 
     // MARK: Pods and containers
 
-    /// Runs a pod without containers, in a runtime class if its handler is given.
-    package func runPod(_ name: String, handler: String = "") async throws -> Pod {
+    /// Runs a pod without containers.
+    package func runPod(_ name: String) async throws -> Pod {
         let config = CRIPodSandboxConfig.with {
             $0.metadata.name = name
             $0.metadata.uid = name
             $0.metadata.namespace = "default"
             $0.logDirectory = logs
             $0.linux.securityContext.namespaceOptions.network = .node
-            if !handler.isEmpty { $0.annotations["io.containerd.cri.runtime-handler"] = handler }
         }
-        let request = CRIRunPodSandboxRequest.with {
-            $0.config = config
-            $0.runtimeHandler = handler
-        }
+        let request = CRIRunPodSandboxRequest.with { $0.config = config }
         let answer: CRIRunPodSandboxResponse = try await runtime("RunPodSandbox", request)
         return Pod(id: answer.podSandboxID, config: config)
     }

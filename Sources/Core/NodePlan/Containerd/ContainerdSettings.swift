@@ -2,13 +2,14 @@
 package struct ContainerdSettings: Equatable, Sendable {
     package var socket: String
     package var stateDirectory: String
+    /// Whether containerd has the runtime handler `chunkd`. Only releases up to 0.5.0 add it. A node keeps it until chunkd
+    /// is removed, since containerd cannot restart the containers of a pod whose handler is gone.
     package var hasClass: Bool
     package var isDefault: Bool
     /// The `config_path` with the mirror; empty to keep the node's.
     package var hostsDirectory: String
 
-    /// Ends the settings of a containerd whose inline mirrors were moved to `hostsDirectory`. An earlier release, which
-    /// would not keep them there, finds other settings than its own and restarts containerd.
+    /// Ends the settings of a containerd whose inline mirrors were moved to `hostsDirectory`.
     package static let translatedLine = "INLINE=translated\n"
 
     package init(socket: String, stateDirectory: String, hasClass: Bool, isDefault: Bool, hostsDirectory: String) {
@@ -22,7 +23,7 @@ package struct ContainerdSettings: Equatable, Sendable {
     package init?(text: String) {
         let values = text.assignments
         guard let socket = values["SOCKET"], let state = values["STATE_DIR"],
-            let hasClass = values["CLASS"].flatMap(Bool.init), let isDefault = values["DEFAULT"].flatMap(Bool.init)
+            let hasClass = Bool(values["CLASS"] ?? "false"), let isDefault = values["DEFAULT"].flatMap(Bool.init)
         else { return nil }
         self.init(
             socket: socket, stateDirectory: state, hasClass: hasClass, isDefault: isDefault,

@@ -13,10 +13,20 @@ enum ContainerdSwitch {
 
     /// The settings that the values ask for; nil for none.
     static func desiredSettings(_ draft: Draft) -> ContainerdSettings? {
-        let desired = draft.desired
-        guard desired.usesSnapshotter else { return nil }
-        return desired.settings(
-            hasClass: desired.hasClass, isDefault: desired.isDefault, hasHosts: desired.hasRegistryAccess)
+        draft.desired.isDefault ? Self.settings(isDefault: true, draft) : nil
+    }
+
+    private static func settings(isDefault: Bool, _ draft: Draft) -> ContainerdSettings {
+        let present = draft.runtime.settings ?? staged(draft)
+        return ContainerdSettings(
+            socket: draft.desired.snapshotterSocket, stateDirectory: draft.desired.stateDirectory,
+            hasClass: present?.hasClass == true, isDefault: isDefault,
+            hostsDirectory: isDefault ? draft.paths.hosts : "")
+    }
+
+    /// The settings for containerd's next start.
+    private static func staged(_ draft: Draft) -> ContainerdSettings? {
+        draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
     }
 
     /// Why containerd cannot take these settings.
@@ -38,17 +48,15 @@ enum ContainerdSwitch {
 
     static func plan(_ draft: inout Draft) throws(InstallError) {
         let desired = draft.desired
-        if desired.mayRestart, !desired.isLeaving { draft.write(draft.paths.mayRestart, "") }
+        if desired.isDefault, !desired.isLeaving { draft.write(draft.paths.mayRestart, "") }
         guard draft.isLive else { return prepare(&draft) }
         if Recovery.resolveTrial(&draft) { return }
-        if desired.isDefault || !draft.hasContainers, NodeMigrations.removeMarkedLines(&draft) {
-            return draft.add(.planAgain)
-        }
+        if desired.isDefault || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
         if desired.isDefault, draft.runtime.health == .up { draft.add(.shareSettings) }
         if draft.runtime.settings?.isDefault == true { draft.add(.labelNamespace, .keepOnOverlayfs) }
-        if desired.isLeaving { return try giveBack(&draft, hasClass: desired.hasClass) }
+        if desired.isLeaving { return try giveBack(&draft) }
         guard let settings = desiredSettings(draft) else {
-            try giveBack(&draft, hasClass: false)
+            try giveBack(&draft)
             if !unregister(&draft) {
                 draft.add(
                     .say("containers use chunkd's snapshots: containerd keeps the snapshotter until they are gone"))
@@ -75,12 +83,11 @@ enum ContainerdSwitch {
     private static func copyLayers(for settings: ContainerdSettings, _ draft: inout Draft) {
         let runtime: Node.Runtime = draft.runtime
         // Containers that have lost their snapshotter must not wait for a copy.
-        guard needsAdoption(settings, runtime), runtime.hasSnapshotter || !draft.hasContainers else { return }
+        guard settings.isDefault, runtime.hasSnapshotter || !draft.hasContainers else { return }
         guard draft.isLive else { return draft.add(.copyLayers(seconds: imageCopySeconds)) }
         // Readers wait for the agent, which starts after this run. With staged settings, the settler may wait for the lock.
         let isAwaited: Bool = isRegistered(draft) || draft.node.hasVolumes
-        // Pods of the class cannot start on overlayfs meanwhile.
-        draft.add(.copyLayers(seconds: isAwaited ? laterCopySeconds : firstCopySeconds, isRequired: settings.isDefault))
+        draft.add(.copyLayers(seconds: isAwaited ? laterCopySeconds : firstCopySeconds, isRequired: true))
     }
 
     /// Has containerd use these settings from its next start on.
@@ -132,41 +139,24 @@ enum ContainerdSwitch {
 
     private static func apply(_ settings: ContainerdSettings, _ draft: inout Draft) throws(InstallError) {
         let (runtime, paths) = (draft.runtime, draft.paths)
-        let wasDefault = draft.node.has(paths.wasDefault)
-        // The consent to restart containerd came with the switch to the default.
-        let mayRestart = draft.desired.mayRestart || settings.isDefault || wasDefault
         let fitted = runtime.fitting(settings)
-        if runs(with: fitted, runtime) {
+        let isRunning = runs(with: fitted, runtime)
+        if isRunning {
             stage(settings, &draft)
             draft.reloadSystemd()
             draft.remove(paths.trial)
-        } else if mayRestart {
-            guard try attempt(settings, &draft) else { return }
         } else {
-            copyLayers(for: fitted, &draft)
-            stage(settings, &draft)
-            draft.reloadSystemd()
-            return draft.leaveIncomplete("restart containerd to apply its new configuration, or set containerd.restart")
+            guard try attempt(settings, &draft) else { return }
         }
         draft.remove(paths.rejected, Paths.due("containerd"))
-        if !settings.isDefault { finishGivingBack(&draft) }
-        guard needsAdoption(fitted, runtime), runs(with: fitted, runtime) else { return }
+        guard fitted.isDefault, isRunning else { return }
         guard runtime.hasStrandedImages else {
             return draft.add(.copyLayers(seconds: laterCopySeconds), .adopt(isRequired: false))
         }
         let cause = "their copies do not fit or fail, and containerd has discarded their layers"
-        guard fitted.isDefault else {
-            return draft.leaveIncomplete(
-                "pods of the runtime class cannot use some preloaded or pinned images: \(cause). Free some disk space")
-        }
         // The next attempt waits for the advance copies.
         draft.add(.say("containerd returns to overlayfs, which alone has some images: \(cause)"))
-        try giveBack(&draft, hasClass: settings.hasClass)
-    }
-
-    /// Without their layers, images that plain pods have pulled could not be used in the class.
-    static func needsAdoption(_ settings: ContainerdSettings, _ runtime: Node.Runtime) -> Bool {
-        settings.isDefault || settings.hasClass && runtime.config?.discardsLayers == true
+        try giveBack(&draft)
     }
 
     /// Plans the one restart. False if containerd has rejected the same settings before.
@@ -208,11 +198,10 @@ enum ContainerdSwitch {
     /// Adopts the images after a start of containerd. Only the first installer to do so judges the start: the settler follows
     /// the pod, and would restart containerd over a chunksnap that is slow for a moment.
     static func confirm(_ settings: ContainerdSettings, isRepeated: Bool = false, _ draft: inout Draft) {
-        guard needsAdoption(settings, draft.runtime) else { return }
-        let isRequired = settings.isDefault && !isRepeated
-        draft.add(.adopt(isRequired: isRequired))
-        if isRequired { draft.add(.write(Paths.confirmed, text: "")) }
-        if settings.isDefault { draft.add(.labelNamespace) }
+        guard settings.isDefault else { return }
+        draft.add(.adopt(isRequired: !isRepeated))
+        if !isRepeated { draft.add(.write(Paths.confirmed, text: "")) }
+        draft.add(.labelNamespace)
     }
 
     /// Of all that decides whether containerd accepts the settings.
@@ -232,24 +221,25 @@ enum ContainerdSwitch {
         let runtime = draft.runtime
         guard runtime.health == .up else { return }
         guard runtime.hasSnapshotter else { return draft.add(.forget) }
-        let staged = draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
-        let isReduced = staged?.isDefault == true && runtime.settings?.isDefault == false
-        // Once for each start, so that the images stay that the class pulls afterwards.
+        let isReduced = staged(draft)?.isDefault == true && runtime.settings?.isDefault == false
+        // Once for each start, so that images that are pulled afterwards stay.
         guard isReduced, draft.node.files[Paths.forgotten] != runtime.instance else { return }
         draft.add(.forget)
         draft.write(Paths.forgotten, runtime.instance)
     }
 
     /// Has new containers start on overlayfs. The node is planned again after a restart.
-    static func giveBack(_ draft: inout Draft, hasClass: Bool) throws(InstallError) {
+    static func giveBack(_ draft: inout Draft) throws(InstallError) {
         let runtime = draft.runtime
-        let staged = draft.node.files[draft.paths.containerd].flatMap(ContainerdSettings.init)
-        guard draft.node.has(draft.paths.wasDefault) || runtime.settings?.isDefault == true else { return }
+        let staged = Self.staged(draft)
+        // The hosts directory names the mirror, so it must go too.
+        let needsAgent = runtime.settings.map { $0.isDefault || !$0.hostsDirectory.isEmpty } == true
+        guard draft.node.has(draft.paths.wasDefault) || needsAgent else { return }
         guard runtime.health == .up else {
             throw InstallError("containerd is not running, so chunkd stays its default")
         }
-        let settings = draft.desired.settings(hasClass: hasClass, isDefault: false, hasHosts: false)
-        guard runtime.settings?.isDefault != true else {
+        let settings = Self.settings(isDefault: false, draft)
+        if needsAgent {
             if case .failure(let error) = runtime.launch { throw error }
             guard try attempt(settings, &draft) else {
                 throw InstallError("containerd did not accept overlayfs as its default: see \(draft.paths.rejected)")

@@ -3,7 +3,7 @@ enum Recovery {
     /// Where images are adopted, that step reconciles.
     static func reconcile(_ draft: inout Draft) {
         guard draft.runtime.health == .up, let settings = draft.runtime.settings else { return }
-        if !ContainerdSwitch.needsAdoption(settings, draft.runtime) { draft.add(.reconcile) }
+        if !settings.isDefault { draft.add(.reconcile) }
     }
 
     /// The node's own part. It needs no pod, since none can start while containerd is down.

@@ -6,7 +6,7 @@ enum Removal {
         }
         if Recovery.resolveTrial(&draft) { return }
         // Without an agent, no further container may start on chunkd's snapshots.
-        try ContainerdSwitch.giveBack(&draft, hasClass: false)
+        try ContainerdSwitch.giveBack(&draft)
         if !draft.node.hasVolumes { Services.removeDriver(&draft) }
         if !draft.hasContainers, NodeMigrations.removeMarkedLines(&draft) { return draft.add(.planAgain) }
         guard !draft.hasContainers, ContainerdSwitch.unregister(&draft), !draft.node.hasVolumes else {

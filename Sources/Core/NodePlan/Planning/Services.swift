@@ -15,15 +15,15 @@ enum Services {
 
     static func writeWatchdog(_ draft: inout Draft) {
         let desired = draft.desired
-        guard desired.usesSnapshotter || desired.installsMirror || ContainerdSwitch.isRegistered(draft) else {
+        guard desired.isDefault || desired.installsMirror || ContainerdSwitch.isRegistered(draft) else {
             return draft.uninstall(Units.watchdog)
         }
         var options = [
             "--run-dir", desired.runDirectory, "--agent-uid", "\(desired.uid)", "--containerd", draft.runtime.address,
             "--control-socket", desired.controlSocket,
         ]
-        if desired.hasRegistryAccess || desired.installsMirror { options += draft.node.release.mirrorOption.words }
-        if desired.hasRegistryAccess { options += ["--hosts-dir", desired.paths.hosts] }
+        if desired.isDefault || desired.installsMirror { options += draft.node.release.mirrorOption.words }
+        if desired.isDefault { options += ["--hosts-dir", desired.paths.hosts] }
         let dropIn = UnitFiles(desired: desired, node: draft.node).watchdog(options: options)
         write(Units.watchdog, dropIn: dropIn, &draft)
     }

@@ -64,8 +64,7 @@ package enum StatePlacement {
 
     /// Why containerd must not take these settings.
     static func shortage(_ draft: Draft, for settings: ContainerdSettings) -> String? {
-        guard let shortage = draft.node.storage.shortage, draft.runtime.settings != settings,
-            ContainerdSwitch.needsAdoption(settings, draft.runtime)
+        guard let shortage = draft.node.storage.shortage, draft.runtime.settings != settings, settings.isDefault
         else { return nil }
         return "the node's images do not fit into \(draft.desired.stateDirectory): \(shortage). "
             + "Free some space, or choose a chunkd.stateDir on the mount of \(draft.runtime.root)"

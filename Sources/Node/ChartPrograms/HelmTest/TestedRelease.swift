@@ -4,7 +4,7 @@ struct TestedRelease: Sendable {
     enum Use: String, Sendable {
         /// chunkd is containerd's default snapshotter.
         case allImages = "all"
-        /// A RuntimeClass, volumes, or a mirror of the operator's own making.
+        /// Volumes, the Hub service, or the mirror with containerd on overlayfs.
         case some
         case nothing
     }

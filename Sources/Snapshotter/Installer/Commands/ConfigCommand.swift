@@ -15,7 +15,11 @@ struct ConfigCommand {
         case ("dump", 1...): print(try files.dump(words), terminator: "")
         case ("get", 2): print(Self.setting(words[1], of: try config(read(words[0]))) ?? "")
         case ("derive", 2):
-            let derivation = try Derivation(config(read(words[0])), settings(read(words[1])))
+            let wanted = try settings(read(words[1]))
+            guard !wanted.hasClass else {
+                throw InstallError("CLASS=true: chunkd has no runtime class. Delete that line, and set DEFAULT=true")
+            }
+            let derivation = try Derivation(config(read(words[0])), wanted)
             print(Derivation.header + derivation.config.document, terminator: "")
         case ("prepare", 2...): try prepare(words[0], importing: nil, command: Array(words[1...]))
         case ("import", 3...): try prepare(words[0], importing: words[1], command: Array(words[2...]))
@@ -34,8 +38,7 @@ struct ConfigCommand {
 
     private func settings(_ text: String) throws -> ContainerdSettings {
         guard let settings = ContainerdSettings(text: text) else {
-            throw InstallError(
-                "expected the settings SOCKET, STATE_DIR, HOSTS_DIR, and CLASS and DEFAULT as true or false")
+            throw InstallError("expected the settings SOCKET, STATE_DIR, HOSTS_DIR, and DEFAULT as true or false")
         }
         return settings
     }

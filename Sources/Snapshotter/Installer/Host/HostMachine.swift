@@ -125,7 +125,7 @@ final class HostMachine: Machine {
         }
         observer.observeRoot(&node)
         observer.observeStorage(&node)
-        if desired.action == .install, desired.usesSnapshotter, !desired.isLeaving, runtime.health == .up,
+        if desired.action == .install, desired.isDefault, !desired.isLeaving, runtime.health == .up,
             runtime.config?.snapshotter == "overlayfs", runtime.settings?.isDefault != true,
             StatePlacement.newTarget(desired, node) == nil
         {
@@ -144,7 +144,7 @@ final class HostMachine: Machine {
             ownImages = Set(own.map(\.image))
             runtime.runsPod = !own.isEmpty
         }
-        if runtime.hasSnapshotter, !desired.usesSnapshotter, desired.action != .settle {
+        if runtime.hasSnapshotter, !desired.isDefault, desired.action != .settle {
             // What cannot be known may be in use.
             runtime.hasSnapshots =
                 await tolerating("cannot list the snapshots") { try await Snapshots(client: client).areInUse() } ?? true

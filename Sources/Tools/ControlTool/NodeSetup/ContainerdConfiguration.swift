@@ -55,18 +55,10 @@ package struct ContainerdConfiguration {
     }
     /// Whether all containers of the node use chunkd's snapshots by default.
     package var isDefault: Bool { ofImages("snapshotter") == "chunkd" }
-    /// Runtime classes whose containers use chunkd's snapshots.
-    package var handlers: [String] {
-        Self.runtimes.flatMap { tree[$0]?.entries ?? [:] }.filter { $0.value[["snapshotter"]] == .string("chunkd") }
-            .map(\.key).sorted()
-    }
-    /// Runtime classes whose containers use chunkd's snapshots, although containerd 2.x pulls their images for another
-    /// snapshotter.
-    package var handlersWithoutImages: [String] {
-        handlers.filter { handler in
-            has(Self.runtimes[0] + [handler])
-                && value(Self.images[0] + ["runtime_platforms", handler], "snapshotter") != "chunkd"
-        }
+    /// Whether any containers do: a runtime handler can have a snapshotter of its own.
+    package var usesChunkd: Bool {
+        let handlers: [TOML] = Self.runtimes.flatMap { (tree[$0]?.entries ?? [:]).values }
+        return isDefault || handlers.contains { $0[["snapshotter"]] == .string("chunkd") }
     }
     /// Whether containerd tells snapshotters the image and layer of a snapshot.
     package var annotates: Bool {

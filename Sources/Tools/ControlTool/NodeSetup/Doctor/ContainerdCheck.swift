@@ -14,7 +14,7 @@ package enum ContainerdCheck {
         do {
             guard let containerd: ContainerdConfiguration = try configuration() else { return [] }
             // Docker does not use the CRI, and has a check of its own.
-            if Directory.exists(DockerPlan.recordFile), !containerd.isDefault, containerd.handlers.isEmpty { return [] }
+            if Directory.exists(DockerPlan.recordFile), !containerd.usesChunkd { return [] }
             let snapshotter: DoctorCheck? = judge(
                 containerd, socket: settings.snapshotter.enabled ? settings.snapshotter.socket : nil,
                 startsWithNode: snapshotterStartsWithNode)
@@ -75,9 +75,8 @@ package enum ContainerdCheck {
     package static func judge(
         _ containerd: ContainerdConfiguration, socket: String?, startsWithNode: Bool?
     ) -> DoctorCheck? {
-        let isUsed = containerd.isDefault || !containerd.handlers.isEmpty
         guard let socket else {
-            return isUsed
+            return containerd.usesChunkd
                 ? check(
                     .fail, "uses the snapshotter chunkd, which is disabled",
                     "set snapshotter.enabled: true and start chunksnap, or change containerd's configuration") : nil
@@ -108,34 +107,23 @@ package enum ContainerdCheck {
                 .fail,
                 "puts every container on chunkd's snapshots, and chunksnap is not enabled at boot: after a "
                     + "reboot no container would start",
-                "systemctl enable chunksnap chunkgate, or give chunkd a runtime class of its own: docs/install/containerd.md"
-            )
+                "systemctl enable chunksnap chunkgate")
         }
-        guard isUsed else {
+        guard containerd.isDefault else {
             return check(
-                .warn, "is configured with the snapshotter chunkd, but new containers do not use it",
-                "add a runtime class, or make it the default: docs/install/containerd.md")
-        }
-        if !containerd.isDefault, let handler = containerd.handlersWithoutImages.first {
-            return check(
-                .fail, "pulls images of runtime class \(handler) for another snapshotter",
-                "set snapshotter = \"chunkd\" in "
-                    + "[plugins.'io.containerd.cri.v1.images'.runtime_platforms.\(handler)]: docs/install/containerd.md"
-            )
+                .warn, "is configured with the snapshotter chunkd, but has another default",
+                "make it the default: docs/install/containerd.md")
         }
         guard containerd.annotates else {
             return check(
                 .fail, "does not tell snapshotters which image a layer belongs to: native images fail",
                 "set disable_snapshot_annotations = false: docs/install/containerd.md")
         }
-        let use =
-            containerd.isDefault
-            ? "for all containers" : "for runtime class " + containerd.handlers.joined(separator: ", ")
         guard containerd.hasRoot else {
             return check(
-                .warn, "uses chunkd \(use), but cannot tell the kubelet where images are stored",
+                .warn, "uses chunkd for all containers, but cannot tell the kubelet where images are stored",
                 "set root in [proxy_plugins.chunkd.exports]: docs/install/containerd.md")
         }
-        return check(.ok, "uses chunkd \(use)")
+        return check(.ok, "uses chunkd for all containers")
     }
 }
