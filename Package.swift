@@ -164,7 +164,7 @@ let package = Package(
         ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkCore", "PEMText"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
-        ours("TOMLReading", ["NodePlan", toml]),
+        ours("TOMLReading", ["ChunkCore", "NodePlan", toml]),
         ours("HTTPTransfer", ["CCurl", "FairShare", "LinuxSystem", "PEMText", deque]),
         ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
         ours("HTTPServing", ["FairShare", "LinuxSystem", http1, nioCore, nioPosix]),

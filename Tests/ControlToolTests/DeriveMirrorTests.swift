@@ -132,10 +132,7 @@ import Testing
         try root.write("one/r.example:5000/hosts.toml", "server = \"https://second.example\"")
         try root.write("one/_default/hosts.toml", "[host.\"http://localhost:4712\"]\n[host.\"https://all.example\"]")
         try root.write("two/hidden.example/ca.crt", "hidden by the first _default")
-        let installed: HostsFile = HostsFile(
-            registry: "a.example", server: "https://a.example", caFile: "", endpoint: "http://127.0.0.1:1",
-            madeDirectories: 0)
-        try root.write("one/a.example/hosts.toml", installed.text)
+        try root.write("one/a.example/hosts.toml", HostsFileTests.checksummed("a.example", port: 1))
         try await derive()
         #expect(try names("out/containerd") == ["_default", "a.example", "r.example_5000_"])
         #expect(try hosts("containerd/r.example_5000_").server.address == "https://first.example")

@@ -1,4 +1,5 @@
 import ChunkCore
+import RegistryClient
 import Settings
 import Testing
 
@@ -28,39 +29,46 @@ import Testing
         try DockerPlan(host, dockerSocket: "/run/docker.sock")
     }
 
-    @Test func otherSettingsKeepTheirBytes() throws {
+    @Test func otherSettingsKeepTheirValues() throws {
         let text = """
             {
-              "labels": ["a=\\"}\\\\", "b"], "mtu": 1.50e3,
-              "storage-driver": "btrfs", "storage-driver": "overlay2",
+              "labels": ["a=\\"}\\\\", "b"], "mtu": 1.50e3, "storage-driver": "overlay2",
               "features": { "cdi": true },
               "authorization-plugins": ["opa"]
             }
             """
+        let expected = """
+            {
+              "labels": ["a=\\"}\\\\", "b"], "mtu": 1500, "storage-driver": "chunkd",
+              "features": { "cdi": true, "containerd-snapshotter": true },
+              "authorization-plugins": ["opa", "chunkd"], "containerd": "/run/c.sock"
+            }
+            """
         let added = try #require(DaemonFile.adding(to: text, containerd: "/run/c.sock"))
-        #expect(
-            added == """
-                {
-                  "labels": ["a=\\"}\\\\", "b"], "mtu": 1.50e3,
-                  "storage-driver": "btrfs", "storage-driver": "chunkd",
-                  "features": { "cdi": true, "containerd-snapshotter": true },
-                  "authorization-plugins": ["opa","chunkd"],
-                  "containerd": "/run/c.sock"
-                }
-                """)
-        #expect(DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock") == text)
+        #expect(try #require(DaemonFile.members(of: added)) == DaemonFile.members(of: expected))
+        let removed = try #require(DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock"))
+        #expect(DaemonFile.members(of: removed) == DaemonFile.members(of: text))
+    }
+
+    @Test(arguments: [
+        "9007199254740993", "-9223372036854775808", "18446744073709551615", "123456789012345678901234567890", "0.1",
+        "12345678901234567.5", "0.12345678901234567890123", "1e+300",
+    ])
+    func aNumberKeepsItsDigits(number: String) {
+        #expect(DaemonFile.adding(to: #"{"a": \#(number)}"#, containerd: nil)?.contains(": \(number),") == true)
     }
 
     @Test(arguments: ["", "{}", "\u{FEFF}{ }", #"{"features": null, "authorization-plugins": null}"#])
     func anEmptyFileGetsAllSettings(text: String) throws {
-        let file = try #require(DaemonFile.adding(to: text, containerd: nil).flatMap { JSONObjectText($0) })
-        #expect(file["storage-driver"] == #""chunkd""# && file["authorization-plugins"] == #"["chunkd"]"#)
-        #expect(file["features"].flatMap { JSONObjectText($0) }?["containerd-snapshotter"] == "true")
+        let file = try #require(DaemonFile.adding(to: text, containerd: nil).flatMap(DaemonFile.members))
+        #expect(file["storage-driver"]?.string == "chunkd" && file["authorization-plugins"]?.strings == ["chunkd"])
+        #expect(file["features"]?["containerd-snapshotter"] == .bool(true))
     }
 
     @Test(arguments: [
         "{", "[]", #"{"features": 1}"#, #"{"authorization-plugins": "a"}"#, "// note\n{}",
-        "{}" + String(repeating: " ", count: JSONObjectText.maxBytes),
+        #"{"data-root": "/a", "data-root": "/b"}"#, #"{"log-opts": {"tag": "a", "tag": "b"}}"#,
+        "{}" + String(repeating: " ", count: DaemonFile.maxBytes),
     ])
     func anInvalidFileIsRefused(text: String) throws {
         #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
@@ -72,14 +80,14 @@ import Testing
             try plan(try host(files: [Self.daemon: lines.joined(separator: ending)])).summary
         }
         #expect(summaries[1] == summaries[0])
-        #expect(summaries[1].contains(#"+   "storage-driver": "chunkd""#) && !summaries[1].contains("mtu"))
+        #expect(summaries[1].contains(#"+   "storage-driver" : "chunkd""#) && !summaries[1].contains("mtu"))
     }
 
     @Test func aDriverThatWasChosenLaterKeepsItsFeature() throws {
         let edited = try #require(DaemonFile.adding(to: "", containerd: nil))
-            .replacing(#""storage-driver": "chunkd""#, with: #""storage-driver": "overlayfs""#)
-        let file = DaemonFile.removing(from: edited, original: "", containerd: nil).flatMap { JSONObjectText($0) }
-        #expect(file?["storage-driver"] == #""overlayfs""# && file?["features"] != nil)
+            .replacing(#""storage-driver" : "chunkd""#, with: #""storage-driver": "overlayfs""#)
+        let file = DaemonFile.removing(from: edited, original: "", containerd: nil).flatMap(DaemonFile.members)
+        #expect(file?["storage-driver"]?.string == "overlayfs" && file?["features"] != nil)
         #expect(file?["authorization-plugins"] == nil)
     }
 

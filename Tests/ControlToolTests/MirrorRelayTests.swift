@@ -88,7 +88,6 @@ import Testing
 
     @Test(arguments: [
         "server = ", "[host.'http://b.example'.rewrite]\n", "x = '''\n[host.a]\n'''\n",
-        HostsFile(registry: "a.example", server: "", caFile: "", endpoint: "http://[::1]:1", madeDirectories: 0).text,
     ])
     func aFileThatCannotBeEditedSafelyIsReported(text: String) throws {
         try put(text, in: "a.example")

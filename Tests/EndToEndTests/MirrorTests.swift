@@ -145,7 +145,7 @@ extension EndToEnd {
             try await runtimes[0].remove(pod)
         }
 
-        @Test("a hosts.toml that is not ours stays unchanged, and remove deletes the files that install made")
+        @Test("remove restores a hosts.toml that was there, and deletes the files that install made")
         func foreign() throws {
             let cluster = try Cluster(nodes: 1, settings: Self.settings)
             let certs = hosts(cluster, 1)
@@ -153,10 +153,10 @@ extension EndToEnd {
             _ = try cluster.startContainerd(1, snapshotter: "overlayfs")
             let theirs = TemporaryDirectory.text(of: file)
             #expect(!theirs.isEmpty)
-            #expect(throws: FixtureError.self) { try install(cluster, 1) }
-            #expect(TemporaryDirectory.text(of: file) == theirs)
+            _ = try install(cluster, 1)
+            #expect(TemporaryDirectory.text(of: file).contains("# BEGIN chunkd (lines)"))
             let removed = { try cluster.exec(1, "mirror", "remove", "--certs-dir", certs) }
-            #expect(try removed().contains("nothing is installed"))
+            #expect(try removed().contains("removed"))
             #expect(TemporaryDirectory.text(of: file) == theirs)
             try Command.run("rm", "-r", certs + "/\(Cluster.registry)")
             _ = try install(cluster, 1)

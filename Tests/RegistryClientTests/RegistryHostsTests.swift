@@ -58,10 +58,11 @@ import Testing
     @Test(
         "malformed files and files beyond a limit are refused, without quoting them",
         arguments: [
-            "[", "[.secret]", "[[secret]]", "server = 1", "server = \"ftp://secret\"", "capabilities = [\"secret\"]",
+            "[", "[.secret]", "[[host.secret]]", "server = 1", "server = \"ftp://secret\"",
+            "capabilities = [\"secret\"]",
             "ca = [1]", "client = [[\"secret\"]]", "skip_verify = \"secret\"", "dial_timeout = \"secret\"",
             "CA = \"a\"",
-            "header = { a = 1 }", "a = \"\"\"secret\"\"\"", "a = \"secret", "é = 1", "a = 1979-05-27T:00", "a = 2.5",
+            "header = { a = 1 }", "a = \"\"\"secret", "a = \"secret", "é = 1", "a = 1979-05-27T:00", "a = '\0'",
             "a = [1, }",
             "host = { \"secret\" = {} }",
             "#" + String(repeating: "a", count: RegistryHosts.maxBytes),
@@ -73,6 +74,12 @@ import Testing
     func refused(text: String) {
         let error: RegistryError? = #expect(throws: RegistryError.self) { try parse(text) }
         #expect(error?.message.contains("secret") == false)
+    }
+
+    @Test func commentsAndStringsHoldNoHosts() throws {
+        let text = "a = 2.5\nb = '''\n[host.x]\n'''\n# [host.y]\n[ host.'b.example' ] # ]\n[host.'a.example']\n# "
+        let hosts = try RegistryHosts(toml: Array(text.utf8) + [0xE9])
+        #expect(hosts.mirrors.map(\.address) == ["b.example", "a.example"])
     }
 
     @Test("a mutated file is refused, or is written and read again without a change") func mutations() throws {

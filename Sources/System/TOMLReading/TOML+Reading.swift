@@ -1,3 +1,4 @@
+internal import ChunkCore
 package import NodePlan
 internal import TOMLKit
 
@@ -8,8 +9,11 @@ extension TOML {
         guard text.utf8.count <= ContainerdConfig.maxBytes else {
             throw InstallError("a configuration of more than \(ContainerdConfig.maxBytes) bytes")
         }
-        if let line: Int = TOMLSyntax.rejectedLine(in: text) { throw InstallError("line \(line): malformed TOML") }
-        do { self.init(try TOMLTable(string: text)) } catch {
+        let syntax: TOMLSyntax
+        do { syntax = try TOMLSyntax(Array(text.utf8)) } catch {
+            throw InstallError("line \(error.line): malformed TOML")
+        }
+        do { self.init(try TOMLTable(string: syntax.text)) } catch {
             throw InstallError("line \((error as? TOMLParseError)?.source.begin.line ?? 0): malformed TOML")
         }
     }

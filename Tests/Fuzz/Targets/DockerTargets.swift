@@ -1,6 +1,7 @@
 import ChunkCore
 import ControlTool
 import Integrity
+import RegistryClient
 
 let dockerFuzzTargets = [
     FuzzTarget(name: "docker-daemon", run: fuzzDaemonFile), FuzzTarget(name: "docker-api", run: fuzzDockerAPI),
@@ -9,13 +10,13 @@ let dockerFuzzTargets = [
 @Sendable private func fuzzDaemonFile(_ bytes: [UInt8]) {
     let text = String(decoding: bytes, as: UTF8.self)
     guard let added = DaemonFile.adding(to: text, containerd: "/run/c.sock") else { return }
-    require(JSONObjectText(added)?["storage-driver"] == "\"chunkd\"", "the driver is not set in \(added)")
+    require(DaemonFile.members(of: added)?["storage-driver"]?.string == "chunkd", "the driver is not set in \(added)")
     require(DaemonFile.adding(to: added, containerd: "/run/c.sock") == added, "a second run changes \(added)")
     let removed = required("removing") {
-        DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock").flatMap { JSONObjectText($0) }
+        DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock").flatMap(DaemonFile.members)
     }
     for key in ["storage-driver", "containerd", "labels"] {
-        require(removed[key] == JSONObjectText(text)?[key], "\(key) is not restored")
+        require(removed[key] == DaemonFile.members(of: text)?[key], "\(key) is not restored")
     }
 }
 

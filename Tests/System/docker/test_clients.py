@@ -65,7 +65,7 @@ def test_daily_use():
 
     step("the setup keeps the rest of daemon.json")
     succeeds(*SETUP, "--yes")
-    assert driver() == "chunkd" and DAEMON.read_text().startswith("{\n" + host.NO_NETWORK)
+    assert driver() == "chunkd" and json.loads(f"{{{host.NO_NETWORK}}}").items() <= json.loads(DAEMON.read_text()).items()
     assert "already" in succeeds(*SETUP)
     checks = doctor()
     assert "uses chunkd" in checks["docker"]["found"] and "containerd" not in checks, checks

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// The deprecated `registry.mirrors` and `registry.configs.*.tls` as `hosts.toml` files with the same meaning: containerd's
 /// `registryEndpoints`.
 package struct InlineHosts: Equatable, Sendable {
@@ -52,12 +54,12 @@ package struct InlineHosts: Equatable, Sendable {
         var text = ""
         // The file's own server is asked last. Without one, it is the registry of the image.
         if registry != "*", let last = endpoints.popLast() {
-            text = "server = \(TOML.quoted(last.url))\n" + settings(of: last).document
+            text = "server = \(TOMLSyntax.quoted(last.url))\n" + settings(of: last).document
         }
         for endpoint in endpoints {
             var table = settings(of: endpoint)
             table[["capabilities"]] = .array([.string("pull"), .string("resolve")])
-            text += "\n[host.\(TOML.quoted(endpoint.url))]\n" + table.document
+            text += "\n[host.\(TOMLSyntax.quoted(endpoint.url))]\n" + table.document
         }
         return text
     }

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// A TOML value that can be changed and written again.
 package enum TOML: Equatable, Sendable {
     case string(String)
@@ -62,25 +64,14 @@ package enum TOML: Equatable, Sendable {
 
     private var inline: String {
         switch self {
-        case .string(let text): Self.quoted(text)
+        case .string(let text): TOMLSyntax.quoted(text)
         case .literal(let text): text
         case .array(let items): "[\(items.map(\.inline).joined(separator: ", "))]"
         case .table: "{\(sortedEntries.map { "\(Self.key($0.key)) = \($0.value.inline)" }.joined(separator: ", "))}"
         }
     }
 
-    private static func key(_ name: String) -> String { name.consists(ofLettersDigitsOr: "_-") ? name : quoted(name) }
-
-    /// A basic string (toml.io v1.0.0, "String").
-    static func quoted(_ text: String) -> String {
-        var result = "\""
-        for scalar in text.unicodeScalars {
-            switch scalar.value {
-            case 0x22, 0x5C: result += "\\\(scalar)"
-            case ..<0x20, 0x7F: result += "\\u00" + (scalar.value < 16 ? "0" : "") + String(scalar.value, radix: 16)
-            default: result.unicodeScalars.append(scalar)
-            }
-        }
-        return result + "\""
+    private static func key(_ name: String) -> String {
+        name.consists(ofLettersDigitsOr: "_-") ? name : TOMLSyntax.quoted(name)
     }
 }

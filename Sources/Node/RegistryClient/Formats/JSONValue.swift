@@ -1,13 +1,17 @@
+import FoundationEssentials
+
 /// Any JSON document. The parts that others wrote into an image config or a list of referrers must pass through
 /// unchanged.
 ///
-/// Whole numbers keep all 64 bits. Nesting is bounded by the decoder (512 levels).
+/// Numbers keep up to 38 digits. Nesting is bounded by the decoder (512 levels).
 package enum JSONValue: Equatable, Sendable, Codable {
     case null
     case bool(Bool)
     case integer(Int64)
     case unsigned(UInt64)
     case number(Double)
+    /// A number with more digits than the other cases hold.
+    case decimal(Decimal)
     case string(String)
     case array([JSONValue])
     case object([String: JSONValue])
@@ -19,12 +23,17 @@ package enum JSONValue: Equatable, Sendable, Codable {
             self = .null
         } else if let value = try? container.decode(Bool.self) {
             self = .bool(value)
-        } else if let value = try? container.decode(Int64.self) {
-            self = .integer(value)
-        } else if let value = try? container.decode(UInt64.self) {
-            self = .unsigned(value)
         } else if let value = try? container.decode(Double.self) {
-            self = .number(value)
+            let exact = try? container.decode(Decimal.self)
+            if let whole = try? container.decode(Int64.self), Decimal(whole) == exact {
+                self = .integer(whole)
+            } else if let whole = try? container.decode(UInt64.self), Decimal(whole) == exact {
+                self = .unsigned(whole)
+            } else if let exact, exact != Decimal(string: "\(value)") {
+                self = .decimal(exact)
+            } else {
+                self = .number(value)
+            }
         } else if let value = try? container.decode(String.self) {
             self = .string(value)
         } else if let value = try? container.decode([JSONValue].self) {
@@ -42,6 +51,7 @@ package enum JSONValue: Equatable, Sendable, Codable {
         case .integer(let value): try container.encode(value)
         case .unsigned(let value): try container.encode(value)
         case .number(let value): try container.encode(value)
+        case .decimal(let value): try container.encode(value)
         case .string(let value): try container.encode(value)
         case .array(let value): try container.encode(value)
         case .object(let value): try container.encode(value)

@@ -1,3 +1,4 @@
+import ChunkCore
 import TOMLKit
 
 /// Reads and writes `hosts.toml`. Error messages never quote a value, because headers may hold secrets.
@@ -13,7 +14,8 @@ extension RegistryHosts {
     /// long-running process must parse a file only when it has changed.
     package init(toml bytes: [UInt8]) throws(RegistryError) {
         guard bytes.count <= Self.maxBytes else { throw Self.invalid("larger than \(Self.maxBytes) bytes") }
-        let outline: TOMLOutline = try TOMLOutline(bytes)
+        let outline: TOMLSyntax
+        do { outline = try TOMLSyntax(bytes) } catch { throw Self.invalid("line \(error.line): malformed TOML") }
         let root: TOMLTable = try Self.document(outline.text)
         var addresses: [String] = []
         for header in outline.headers {
@@ -109,10 +111,10 @@ extension RegistryHosts {
 
     /// The text of a `hosts.toml` with these hosts.
     package var toml: String {
-        var lines: [String] = server.address.isEmpty ? [] : ["server = \(Self.quoted(server.address))"]
+        var lines: [String] = server.address.isEmpty ? [] : ["server = \(TOMLSyntax.quoted(server.address))"]
         lines += Self.lines(of: server, headerTable: "header")
         for mirror in mirrors {
-            let table: String = "host.\(Self.quoted(mirror.address))"
+            let table: String = "host.\(TOMLSyntax.quoted(mirror.address))"
             lines += ["", "[\(table)]"] + Self.lines(of: mirror, headerTable: table + ".header").map { "  " + $0 }
         }
         return lines.map { $0 + "\n" }.joined()
@@ -131,23 +133,13 @@ extension RegistryHosts {
         }
         if let skips = host.skipsVerification { lines.append("skip_verify = \(skips)") }
         if host.overridesPath { lines.append("override_path = true") }
-        if !host.dialTimeout.isEmpty { lines.append("dial_timeout = \(quoted(host.dialTimeout))") }
+        if !host.dialTimeout.isEmpty { lines.append("dial_timeout = \(TOMLSyntax.quoted(host.dialTimeout))") }
         if !host.headers.isEmpty { lines.append("[\(headerTable)]") }
-        return lines + host.headers.sorted { $0.key < $1.key }.map { "\(quoted($0.key)) = \(array($0.value))" }
+        return lines
+            + host.headers.sorted { $0.key < $1.key }.map { "\(TOMLSyntax.quoted($0.key)) = \(array($0.value))" }
     }
 
-    private static func array(_ items: [String]) -> String { "[\(items.map(quoted).joined(separator: ", "))]" }
-
-    /// A TOML basic string (toml.io v1.0.0, "String").
-    package static func quoted(_ text: String) -> String {
-        var result: String = "\""
-        for scalar in text.unicodeScalars {
-            switch scalar.value {
-            case 0x22, 0x5C: result += "\\\(scalar)"
-            case ..<0x20, 0x7F: result += "\\u00" + (scalar.value < 16 ? "0" : "") + String(scalar.value, radix: 16)
-            default: result.unicodeScalars.append(scalar)
-            }
-        }
-        return result + "\""
+    private static func array(_ items: [String]) -> String {
+        "[\(items.map(TOMLSyntax.quoted).joined(separator: ", "))]"
     }
 }

@@ -3,18 +3,16 @@ internal import LinuxSystem
 internal import NodePlan
 internal import PEMText
 
-/// The `hosts.toml` files that `chunkctl mirror install` writes into the node's own directory:
+/// What `chunkctl mirror install` adds to the node's own `hosts.toml` files:
 /// docs/internals/formats/mirror.md, "hosts.toml".
 struct MirrorFiles {
     let paths: Paths
     let files: NodeFiles
     let log: InstallLog
 
-    private static let mark = "# chunkctl mirror 1, directories made: "
-
-    private var texts: [(path: String, text: String)] {
+    private var contents: [(path: String, bytes: [UInt8])] {
         files.names(Paths.registries).map { "\(Paths.registries)/\($0)/hosts.toml" }
-            .compactMap { path in files.linkTarget(path) == nil ? files.text(path).map { (path, $0) } : nil }
+            .compactMap { path in files.linkTarget(path) == nil ? files.read(path).map { (path, $0) } : nil }
     }
 
     func install(_ releaseFiles: ReleaseFiles) throws {
@@ -29,9 +27,11 @@ struct MirrorFiles {
 
     /// What the agent trusts lies in volumes of the pod. containerd gets copies, which follow a renewal.
     func copyAuthorities() throws {
-        let start = "ca = \"\(paths.authorities)/"
-        for line in texts.flatMap(\.text.lines) where line.hasPrefix(start) && line.hasSuffix("\"") {
-            let authority = "/" + line.dropFirst(start.count).dropLast()
+        let lines = contents.flatMap { String(decoding: $0.bytes, as: UTF8.self).lines }.filter {
+            $0.hasPrefix("ca = ")
+        }
+        for copy in lines.flatMap({ $0.split(separator: "\"") }) where copy.hasPrefix(paths.authorities + "/") {
+            let authority = String(copy.dropFirst(paths.authorities.count))
             guard let bytes = NodeFiles(root: "").read(authority), !authority.contains("/../") else {
                 log.sayOnce(
                     "\(authority), caFile of a registry, is not in this container: containerd cannot pull from there")
@@ -41,21 +41,20 @@ struct MirrorFiles {
         }
     }
 
-    /// Removes those that nobody has changed since, like `chunkctl mirror remove`, which the node does not have.
+    /// Like `chunkctl mirror remove`, which the node does not have.
     func remove() throws {
-        var hasMadeAll = false
-        for (path, text) in texts where text.hasPrefix(Self.mark) {
-            let head = text.lines[0]
-            let sum = try files.run(["sha256sum"], input: Array(text.utf8.dropFirst(head.utf8.count + 1))).output.words
-            guard let sum = sum.first,
-                let made = (0...2).first(where: { head == "\(Self.mark)\($0), checksum of what follows: sha256:\(sum)" }
-                )
-            else { continue }
+        for (path, bytes) in contents {
+            let entry = try HostsEntry.removing(from: bytes) {
+                try files.run(["sha256sum"], input: $0).output.words.first ?? ""
+            }
+            guard let entry else { continue }
+            guard entry.rest.isEmpty, entry.scope != .lines else {
+                try EditedFile(files.local(path)).write(entry.rest, mode: 0o644)
+                continue
+            }
             try files.remove(path)
-            if made > 0 { files.removeIfEmpty(path.parentDirectory) }
-            hasMadeAll = hasMadeAll || made == 2
+            if entry.scope == .directory { files.removeIfEmpty(path.parentDirectory) }
         }
-        if hasMadeAll { files.removeIfEmpty(Paths.registries) }
         try files.remove(paths.authorities)
     }
 }

@@ -1,59 +1,88 @@
+import FoundationEssentials
 import RegistryClient
 
-/// chunkd's settings in Docker's daemon.json. Pure.
+/// chunkd's settings in Docker's daemon.json. The other settings keep their values, and the keys get sorted. Pure.
 package enum DaemonFile {
+    package typealias Members = [String: JSONValue]
+
     /// The name of the storage driver, and of the authorization plugin.
     package static let name = "chunkd"
-    private static let quotedName = "\"\(name)\""
+    /// Limit of a file in bytes.
+    package static let maxBytes: Int = 1 << 20
     private static let feature = "containerd-snapshotter"
     private static let pluginsKey = "authorization-plugins"
 
     /// `text` with chunkd's settings. `containerd` is a socket that Docker has to be told about. Nil if `text` is invalid.
     package static func adding(to text: String, containerd: String?) -> String? {
-        guard var file = JSONObjectText(text), var features = features(of: file), let plugins = plugins(of: file) else {
+        guard let old = members(of: text), var features = features(of: old), let plugins = plugins(of: old) else {
             return nil
         }
-        features[feature] = "true"
-        file["features"] = file["features"] == nil ? "{\"\(feature)\": true}" : features.text
-        file["storage-driver"] = quotedName
+        var file = old
+        features[feature] = .bool(true)
+        file["features"] = .object(features)
+        file["storage-driver"] = .string(name)
         // The last plugin is asked only about requests that the others allow.
-        if !plugins.contains(name) { file[pluginsKey] = list(plugins + [name]) }
-        if let containerd { file["containerd"] = "\"\(containerd)\"" }
-        return file.text
+        if !plugins.contains(.string(name)) { file[pluginsKey] = .array(plugins + [.string(name)]) }
+        if let containerd { file["containerd"] = .string(containerd) }
+        return file == old ? text : Self.text(of: file)
     }
 
     /// Takes back what `adding` did to `original`, in a file that was edited since. Nil if `text` is invalid.
     package static func removing(from text: String, original: String, containerd: String?) -> String? {
-        guard var file = JSONObjectText(text), var features = features(of: file), let plugins = plugins(of: file),
-            let original = JSONObjectText(original)
+        guard let old = members(of: text), var features = features(of: old), let plugins = plugins(of: old),
+            let original = members(of: original)
         else { return nil }
+        var file = old
         // Whoever chose another driver may need the feature for it.
-        if file["storage-driver"] == quotedName {
+        if file["storage-driver"] == .string(name) {
             file["storage-driver"] = original["storage-driver"]
-            features[feature] = Self.features(of: original)?[feature]
-            file["features"] = features.text == "{}" ? original["features"] : features.text
+            features[feature] = original["features"]?[feature]
+            file["features"] = features.isEmpty ? original["features"] : .object(features)
         }
-        if plugins.contains(name) { file[pluginsKey] = plugins == [name] ? nil : list(plugins.filter { $0 != name }) }
-        if let containerd, file["containerd"] == "\"\(containerd)\"" { file["containerd"] = original["containerd"] }
-        return file.text
+        let others = plugins.filter { $0 != .string(name) }
+        if others != plugins { file[pluginsKey] = others.isEmpty ? nil : .array(others) }
+        if let containerd, file["containerd"] == .string(containerd) { file["containerd"] = original["containerd"] }
+        return file == old ? text : Self.text(of: file)
     }
 
     /// An option that rules out chunkd. The running Docker may not report it yet, and the setup's restart would apply it.
     static func unsupportedOption(in text: String) -> String? {
-        guard let file = JSONObjectText(text) else { return nil }
-        return ["userns-remap", "selinux-enabled"].first { ![nil, "null", "false", "\"\""].contains(file[$0]) }
+        guard let file = members(of: text) else { return nil }
+        let off: [JSONValue] = [.null, .bool(false), .string("")]
+        return ["userns-remap", "selinux-enabled"].first { !off.contains(file[$0] ?? .null) }
     }
 
-    private static func features(of file: JSONObjectText) -> JSONObjectText? {
-        JSONObjectText(file["features"].flatMap { $0 == "null" ? nil : $0 } ?? "{}")
+    /// Nil unless `text` is a JSON object without repeated keys. Like dockerd, it takes an empty text for an empty object.
+    package static func members(of text: String) -> Members? {
+        let bytes = Array(text.utf8.dropFirst(text.unicodeScalars.first == "\u{FEFF}" ? 3 : 0))
+        if bytes.allSatisfy(" \t\r\n".utf8.contains) { return [:] }
+        guard bytes.count <= maxBytes, !bytes.contains(0), let file = try? OCIJSON.decode(Members.self, from: bytes),
+            let encoded = try? OCIJSON.encode(file)
+        else { return nil }
+        // Of equal keys, dockerd uses the last and JSONDecoder the first. A member that was dropped takes a colon with it.
+        let colon = UInt8(ascii: ":")
+        return encoded.count(where: { $0 == colon }) < bytes.count(where: { $0 == colon }) ? nil : file
     }
 
-    private static func plugins(of file: JSONObjectText) -> [String]? {
-        guard let text = file[pluginsKey], text != "null" else { return [] }
-        return try? OCIJSON.decode([String].self, from: Array(text.utf8))
+    static func text(of file: Members) -> String? {
+        let encoder = JSONEncoder()
+        encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]
+        return (try? encoder.encode(file)).map { String(decoding: $0, as: UTF8.self) + "\n" }
     }
 
-    private static func list(_ names: [String]) -> String? {
-        (try? OCIJSON.encode(names)).map { String(decoding: $0, as: UTF8.self) }
+    private static func features(of file: Members) -> Members? {
+        switch file["features"] ?? .null {
+        case .null: [:]
+        case .object(let features): features
+        default: nil
+        }
+    }
+
+    private static func plugins(of file: Members) -> [JSONValue]? {
+        switch file[pluginsKey] ?? .null {
+        case .null: []
+        case .array(let plugins): plugins
+        default: nil
+        }
     }
 }

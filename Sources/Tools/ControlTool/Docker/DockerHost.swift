@@ -119,7 +119,7 @@ extension DockerHost {
 
     /// Nil if the file does not exist.
     static func text(of path: String) throws -> String? {
-        guard let bytes = try EditedFile(path).read(limit: JSONObjectText.maxBytes) else { return nil }
+        guard let bytes = try EditedFile(path).read(limit: DaemonFile.maxBytes) else { return nil }
         guard let text = String(validating: bytes, as: UTF8.self) else {
             throw ToolError("configuration", "\(path) is not in UTF-8")
         }

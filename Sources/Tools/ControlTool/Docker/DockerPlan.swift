@@ -81,7 +81,7 @@ package struct DockerPlan: Codable, Sendable {
     private static func invalid(_ path: String) -> ToolError {
         ToolError(
             "configuration", "\(path) is not a valid configuration of Docker",
-            hint: "it must be a JSON object, without comments")
+            hint: "it must be a JSON object, without comments or repeated keys")
     }
 
     /// What the undo makes of a file that now has the text `current`; nil for no file. Later edits are kept.
@@ -106,7 +106,10 @@ package struct DockerPlan: Codable, Sendable {
     /// The changed files, each with its new lines.
     var summary: String {
         changes.map { change in
-            let old = Set((change.before ?? "").split(whereSeparator: \.isNewline))
+            // A rewritten daemon.json has another layout, and its lines gain commas.
+            let formatted = change.before.flatMap(DaemonFile.members).flatMap(DaemonFile.text) ?? ""
+            let lines = [change.before ?? "", formatted].flatMap { $0.split(whereSeparator: \.isNewline) }
+            let old = Set(lines + lines.map { $0 + "," })
             let added = change.after.split(whereSeparator: \.isNewline).filter { !old.contains($0) }.map {
                 "\n    + \($0)"
             }

@@ -10,7 +10,7 @@ struct DockerSwitch: Sendable {
     /// The plan of an earlier setup; nil without one. Blocks.
     static func recorded() throws -> DockerSwitch? {
         // It has up to three files twice, with escapes.
-        guard let bytes = try EditedFile(DockerPlan.recordFile).read(limit: 16 * JSONObjectText.maxBytes) else {
+        guard let bytes = try EditedFile(DockerPlan.recordFile).read(limit: 16 * DaemonFile.maxBytes) else {
             return nil
         }
         guard let plan = try? OCIJSON.decode(DockerPlan.self, from: bytes) else {

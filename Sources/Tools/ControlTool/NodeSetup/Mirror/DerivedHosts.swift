@@ -1,5 +1,6 @@
 import ChunkCore
 import Integrity
+import NodePlan
 import RegistryClient
 import Settings
 
@@ -69,8 +70,8 @@ struct DerivedHosts {
                 throw RegistryError(.configuration, "rewrite rules are not supported")
             }
             var hosts: RegistryHosts = try RegistryHosts(toml: bytes).withAbsolutePaths(in: directory)
-            // The only mirror in a file of `chunkctl mirror install` is chunkd, possibly at an earlier address.
-            if HostsFile.madeDirectories(of: bytes) != nil { hosts.mirrors = [] }
+            // The only mirror in such a file is chunkd, possibly at an earlier address.
+            if HostsEntry.scope(ofChecksummed: bytes, sha256: { SHA256.hash($0).hex }) != nil { hosts.mirrors = [] }
             add(name, hosts)
         } catch {
             warnings.append("\(file) is passed on unchanged, and its pulls do not use the mirror: \(error)")

@@ -1,4 +1,6 @@
 import ArgumentParser
+import LinuxSystem
+import NodePlan
 import OCISpec
 import RegistryClient
 import Settings
@@ -35,8 +37,6 @@ struct MirrorOptions: ParsableArguments {
         guard certsDir.hasPrefix("/") else { throw ValidationError("--certs-dir: expected an absolute path") }
     }
 
-    var directory: HostsDirectory { HostsDirectory(certsDir) }
-
     /// The given registries, in the form that references have.
     func names() throws -> [String] {
         try registry.map { name in
@@ -57,17 +57,39 @@ struct MirrorOptions: ParsableArguments {
         directories(settings).contains { $0 == name || $0 == RegistryHosts.defaultDirectory }
     }
 
-    /// The file for a registry.
-    static func file(_ registry: String, _ settings: AgentSettings) throws -> HostsFile {
+    /// The mirror's table in a file.
+    static func table(_ settings: AgentSettings) -> RegistryHosts.Host {
+        let resolvesTags = settings.snapshotter.enabled || settings.cluster.tagFallback > .zero
+        return RegistryHosts.Host(
+            address: "http://\(settings.mirror.listen)", capabilities: resolvesTags ? ["pull", "resolve"] : ["pull"])
+    }
+
+    /// The hosts directory, with what chunkd's settings say about these registries.
+    /// - Parameter caDirectory: the prefix under which containerd finds the files of `caFile`.
+    func hosts(for registries: [String], _ settings: AgentSettings, caDirectory: String = "") throws -> NodeHosts {
         var settings = settings
-        // The file has no login, so no password is read.
+        // The files have no login, so no password is read.
         for index in settings.registries.indices { settings.registries[index].username = "" }
         let configuration = try settings.registryConfiguration(userAgent: "chunkctl")
-        let isImplicit: Bool = registry == RegistryHosts.defaultDirectory || configuration.mayBePlain(registry)
-        return HostsFile(
-            registry: registry, server: isImplicit ? "" : try configuration.url(of: registry),
-            caFile: settings.registry(registry).caFile, endpoint: "http://\(settings.mirror.listen)",
-            madeDirectories: 0, resolvesTags: settings.snapshotter.enabled || settings.cluster.tagFallback > .zero)
+        var hosts = NodeHosts(certsDir)
+        for registry in registries {
+            // For a registry on this machine, containerd detects TLS by itself.
+            let isImplicit = registry == RegistryHosts.defaultDirectory || configuration.mayBePlain(registry)
+            var server = RegistryHosts.Host(address: isImplicit ? "" : try configuration.url(of: registry))
+            let caFile = settings.registry(registry).caFile
+            if !caFile.isEmpty { server.caFiles = [caDirectory + caFile] }
+            hosts.servers[registry] = server
+        }
+        return hosts
+    }
+
+    /// Prints the states, and throws unless containerd asks the mirror for all these registries.
+    func report(on registries: [String], in hosts: NodeHosts, _ settings: AgentSettings, _ common: CommonOptions) throws
+    {
+        let reply = MirrorReply(hosts: try registries.map { try MirrorHost($0, in: hosts, settings) })
+        try Console.show(reply, as: common.output) { reply.table }
+        if !registries.isEmpty { MirrorCheck.reportUse(of: certsDir, isQuiet: common.output == .json) }
+        if reply.hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 }
 
@@ -76,20 +98,43 @@ struct MirrorHost: Encodable, Equatable {
     enum State: String, Encodable {
         /// containerd asks chunkd first.
         case installed
-        /// A file of ours, for another address or registry URL than is configured now.
+        /// chunkd's lines are for another address or registry URL than is configured now.
         case outdated
-        /// There is no file.
+        /// No file names the mirror.
         case absent
-        /// There is a file that is not ours, or one of ours that was changed.
+        /// There is a file that chunkd cannot parse or change.
         case foreign
-        /// There are other files for the registry, which containerd would ignore if there were a hosts.toml.
-        case hidden
         case removed
     }
 
     var registry: String
     var state: State
     var file: String
+}
+
+extension MirrorHost {
+    init(_ registry: String, in hosts: NodeHosts, _ settings: AgentSettings) throws {
+        let name = hosts.directory(for: registry) ?? registry
+        self.init(registry: registry, state: .absent, file: hosts.file(in: name))
+        guard let bytes = try hosts.contents(of: name) else { return }
+        guard let found = try? RegistryHosts(toml: bytes) else {
+            state = .foreign
+            return
+        }
+        let wanted = MirrorOptions.table(settings)
+        let table = found.mirrors.first { $0.address == wanted.address }
+        guard let entry = HostsEntry.removing(from: bytes) else {
+            if table != nil { state = .installed }
+            return
+        }
+        var isCurrent = table?.capabilities == wanted.capabilities && MirrorOptions.isMirrored(registry, settings)
+        if entry.rest.isEmpty, name != RegistryHosts.defaultDirectory, let server = hosts.servers[registry] {
+            // Relative paths are the directory's own certificates.
+            let authorities = found.server.caFiles.filter { $0.hasPrefix("/") }
+            isCurrent = isCurrent && found.server.address == server.address && authorities == server.caFiles
+        }
+        state = isCurrent ? .installed : .outdated
+    }
 }
 
 struct MirrorReply: Encodable {
@@ -105,14 +150,14 @@ struct MirrorReply: Encodable {
 
 struct InstallMirrorCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "install", abstract: "Write a hosts.toml for each registry.",
+        commandName: "install", abstract: "Add the mirror to the hosts.toml of each registry.",
         discussion: """
             EXAMPLES:
               chunkctl mirror install
               chunkctl mirror install --registry docker.io --registry registry.example:5000
 
-            A file that chunkctl did not write is never changed: the lines to add to it are printed, and the exit \
-            status is 1. The registry serves everything that chunkd does not have. It also resolves tags, unless \
+            An existing file keeps its settings, and gets the mirror as its first host. The exit status is 1 if a \
+            file cannot be changed. The registry serves everything that chunkd does not have. It also resolves tags, unless \
             cluster.tagFallback is set.
             """)
 
@@ -138,67 +183,58 @@ struct InstallMirrorCommand: AsyncParsableCommand {
                 "configuration", "mirror.registries does not list \(unknown): chunkd would not serve it",
                 hint: "add it there, and restart chunkd", exit: .usage)
         }
-        var hosts: [MirrorHost] = []
-        for registry in names.isEmpty ? MirrorOptions.directories(settings) : names {
-            var file = try MirrorOptions.file(registry, settings)
-            if !file.caFile.isEmpty { file.caFile = caDir + file.caFile }
-            hosts.append(try install(file))
+        let registries = names.isEmpty ? MirrorOptions.directories(settings) : names
+        let hosts = try mirror.hosts(for: registries, settings, caDirectory: caDir)
+        if !Directory.exists(hosts.path) { try Directory.create(hosts.path, mode: 0o755) }
+        let table = MirrorOptions.table(settings)
+        let errors = try hosts.update(
+            table, for: registries, andNoOthers: !MirrorOptions.isMirrored(RegistryHosts.defaultDirectory, settings),
+            mayLose: { _ in false })
+        for (name, error) in errors.sorted(by: { $0.key < $1.key }) {
+            Console.note("chunkctl: \(hosts.file(in: name)) is left unchanged: \(error)")
         }
-        try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
-        if !hosts.isEmpty { MirrorCheck.reportUse(of: mirror.certsDir, isQuiet: common.output == .json) }
-        if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
-    }
-
-    private func install(_ file: HostsFile) throws -> MirrorHost {
-        let directory = mirror.directory
-        var host = MirrorHost(registry: file.registry, state: .installed, file: directory.file(file.registry))
-        switch try directory.find(file) {
-        case .nothing, .ours: try directory.write(file)
-        case .foreign(let path):
-            host.state = .foreign
+        if !errors.isEmpty {
+            var lines = RegistryHosts()
+            lines.mirrors = [table]
             Console.note(
-                "chunkctl: \(path) was not written by chunkctl and is left unchanged; before its other hosts, add:\n\(file.lines)"
-            )
-            Console.note("chunkctl: the mirror asks those hosts only if chunkd's setting hostsDir names that directory")
-        case .hidden(let path):
-            host.state = .hidden
-            Console.note(
-                """
-                chunkctl: containerd would ignore \(path) if \(host.file) existed; write that file yourself, \
-                with the current settings and:
-                \(file.lines)
-                """)
+                "chunkctl: add this yourself, before the other hosts in the registry's hosts.toml:\(lines.toml)")
         }
-        return host
+        try mirror.report(on: registries, in: hosts, settings, common)
+        if !errors.isEmpty { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 }
 
 struct RemoveMirrorCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
-        commandName: "remove", abstract: "Remove the hosts.toml files that install wrote.",
+        commandName: "remove", abstract: "Remove what install added to the hosts.toml files.",
         discussion: """
             EXAMPLES:
               chunkctl mirror remove
               chunkctl mirror remove --registry docker.io
 
-            Without --registry, all of them are removed. A file that was changed after install is kept.
+            Without --registry, the mirror is removed for all registries. The other lines of a file are kept.
             """)
 
     @OptionGroup var mirror: MirrorOptions
     @OptionGroup var common: CommonOptions
 
     func run() async throws {
-        let directory = mirror.directory
+        let hosts = NodeHosts(mirror.certsDir)
         let names = try mirror.names()
-        let hosts = try (names.isEmpty ? try directory.registries() : names).map { registry in
-            let isRemoved = try directory.remove(registry)
-            let isThere = !isRemoved && directory.isThere(registry)
-            return MirrorHost(
-                registry: registry, state: isRemoved ? .removed : isThere ? .foreign : .absent,
-                file: directory.file(registry))
-        }
-        try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
-        if hosts.contains(where: { $0.state == .foreign }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
+        let before = try hosts.registries()
+        let registries = names.isEmpty ? before : names
+        let errors =
+            before.isEmpty ? [:] : try hosts.update(RegistryHosts.Host(), for: [], mayLose: registries.contains)
+        for (name, error) in errors { Console.note("chunkctl: \(hosts.file(in: name)) is left unchanged: \(error)") }
+        let after = try hosts.registries()
+        let reply = MirrorReply(
+            hosts: registries.map { registry in
+                let state: MirrorHost.State =
+                    after.contains(registry) ? .foreign : before.contains(registry) ? .removed : .absent
+                return MirrorHost(registry: registry, state: state, file: hosts.file(in: registry))
+            })
+        try Console.show(reply, as: common.output) { reply.table }
+        if reply.hosts.contains(where: { $0.state == .foreign }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
     }
 }
 
@@ -219,25 +255,9 @@ struct MirrorStatusCommand: AsyncParsableCommand {
     func run() async throws {
         let settings = try common.settings()
         let names = try mirror.names()
-        let directory = mirror.directory
-        let configured: [String] = MirrorOptions.directories(settings)
-        let others: [String] = try directory.registries().filter { !configured.contains($0) }
-        let wanted: [String] = names.isEmpty ? configured + others.sorted() : names
-        let hosts = try wanted.map { registry in
-            let state: MirrorHost.State =
-                switch try directory.find(try MirrorOptions.file(registry, settings)) {
-                case .nothing: .absent
-                // chunkd no longer answers for a registry that was removed from the settings. It answers 404, and
-                // containerd goes on.
-                case .ours(let isCurrent):
-                    isCurrent && MirrorOptions.isMirrored(registry, settings) ? .installed : .outdated
-                case .foreign: .foreign
-                case .hidden: .hidden
-                }
-            return MirrorHost(registry: registry, state: state, file: directory.file(registry))
-        }
-        try Console.show(MirrorReply(hosts: hosts), as: common.output) { MirrorReply(hosts: hosts).table }
-        if !hosts.isEmpty { MirrorCheck.reportUse(of: mirror.certsDir, isQuiet: common.output == .json) }
-        if hosts.contains(where: { $0.state != .installed }) { throw ExitCode(ToolError.Exit.failed.rawValue) }
+        let configured = MirrorOptions.directories(settings)
+        let others = try NodeHosts(mirror.certsDir).registries().filter { !configured.contains($0) }
+        let registries = names.isEmpty ? configured + others : names
+        try mirror.report(on: registries, in: mirror.hosts(for: registries, settings), settings, common)
     }
 }

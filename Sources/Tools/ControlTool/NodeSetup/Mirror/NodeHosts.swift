@@ -1,11 +1,15 @@
 import CLinux
 import Glibc
 import LinuxSystem
+import NodePlan
 import RegistryClient
 
-/// The node's own hosts directory, in which the relay keeps a `HostsEntry` per file. Every call blocks on the disk.
+/// The node's own hosts directory, in which the relay or `chunkctl mirror install` keeps a `HostsEntry` per file.
+/// Every call blocks on the disk.
 struct NodeHosts {
     let path: String
+    /// By registry: the URL and the CAs for a file that is created.
+    var servers: [String: RegistryHosts.Host] = [:]
 
     private let laterRoots: [String]
     private let areCopies: Bool
@@ -38,10 +42,13 @@ struct NodeHosts {
     }
 
     /// Gives these registries the mirror, and takes it from all others. `_default` stands for every registry.
-    /// - Parameter andNoOthers: keeps it out of the node's own `_default`, unless every registry is to have it.
+    /// - Parameters:
+    ///   - andNoOthers: keeps it out of the node's own `_default`, unless every registry is to have it.
+    ///   - mayLose: whether it may be taken from a registry.
     /// - Returns: the error of each directory that is left without it, or could not be restored.
     func update(
-        _ mirror: RegistryHosts.Host, for registries: [String], andNoOthers: Bool = false
+        _ mirror: RegistryHosts.Host, for registries: [String], andNoOthers: Bool = false,
+        mayLose: (String) -> Bool = { _ in true }
     ) throws -> [String: any Error] {
         let lock = try File(path: path, flags: O_RDONLY | O_DIRECTORY)
         defer { withExtendedLifetime(lock) {} }
@@ -60,8 +67,8 @@ struct NodeHosts {
             wanted.removeAll { $0 == all }
             errors[all] = RegistryError(.configuration, "it also applies to registries outside mirror.registries")
         }
-        for name in own {
-            do { try set(wanted.contains(name) ? mirror : nil, in: "\(path)/\(name)") } catch { errors[name] = error }
+        for name in own where wanted.contains(name) || mayLose(Self.registry(of: name)) {
+            do { try set(wanted.contains(name) ? mirror : nil, in: name) } catch { errors[name] = error }
         }
         do {
             var missing = Set(registries.filter { applying(to: $0) == nil })
@@ -79,7 +86,7 @@ struct NodeHosts {
                 } catch { errors[name] = error }
             }
         } catch { errors[all] = error }
-        for name in unwanted.sorted(by: { $0 == all && $1 != all }) {
+        for name in unwanted.sorted(by: { $0 == all && $1 != all }) where mayLose(Self.registry(of: name)) {
             try Directory.rename("\(path)/\(name)", to: draft)
             try removeDraft()
         }
@@ -91,6 +98,30 @@ struct NodeHosts {
         let errors = tolerating("cannot restore the hosts") { try update(RegistryHosts.Host(), for: []) }
         for error in (errors ?? [:]).values { ToleratedErrors.note("cannot remove the mirror's entry", error) }
     }
+
+    /// The directory that containerd uses for a registry; nil if there is none.
+    func directory(for registry: String) -> String? {
+        RegistryHosts.directoryNames(for: registry).first { name in
+            // A registry gets a directory of its own beside a `_default` that was created for the mirror.
+            Directory.exists("\(path)/\(name)") && (Self.registry(of: name) == registry || !isCreated(name))
+        }
+    }
+
+    func file(in name: String) -> String { "\(path)/\(name)/\(RegistryHosts.fileName)" }
+
+    func contents(of name: String) throws -> [UInt8]? {
+        try root.contents(file(in: name), limit: RegistryHosts.maxBytes)
+    }
+
+    /// The registries whose files have an entry, as far as they are readable.
+    func registries() throws -> [String] {
+        try Self.directories(in: path).filter {
+            (try? contents(of: $0)).flatMap { HostsEntry.removing(from: $0) } != nil
+        }
+        .map(Self.registry(of:)).sorted()
+    }
+
+    private static func registry(of name: String) -> String { RegistryHosts.registry(ofDirectory: name) ?? name }
 
     /// With links and unreadable directories, which containerd may be able to use.
     static func directories(in parent: String) throws -> [String] {
@@ -108,7 +139,7 @@ struct NodeHosts {
         return RegistryHosts(certificateFiles: try names.filter { try root.names("\(directory)/\($0)") == nil })
     }
 
-    /// Whether a relay made the directory, and nobody has added to it. An unreadable one counts as the node's.
+    /// Whether the directory was made for the mirror, and nobody has added to it. An unreadable one counts as the node's.
     private func isCreated(_ name: String) -> Bool {
         let directory: String = "\(path)/\(name)"
         let file: String = RegistryHosts.fileName
@@ -121,7 +152,7 @@ struct NodeHosts {
     }
 
     private func create(_ name: String, with mirror: RegistryHosts.Host, before others: RegistryHosts) throws {
-        var hosts: RegistryHosts = others
+        var hosts: RegistryHosts = addingServer(of: name, to: others)
         hosts.mirrors.removeAll { $0.address == mirror.address }
         hosts.mirrors.insert(HostsKeys.ofThisProcess.mirror(mirror, before: hosts, in: name), at: 0)
         let bytes: [UInt8] = HostsEntry.text(hosts, scope: .directory)
@@ -138,12 +169,21 @@ struct NodeHosts {
         try Directory.rename(draft, to: "\(path)/\(name)")
     }
 
+    private func addingServer(of name: String, to hosts: RegistryHosts) -> RegistryHosts {
+        guard let server = servers[Self.registry(of: name)] else { return hosts }
+        var hosts = hosts
+        hosts.server.address = server.address
+        hosts.server.caFiles += server.caFiles
+        return hosts
+    }
+
     private func removeDraft() throws {
         if Directory.exists(draft) { try Directory.removeFlat(draft) }
     }
 
-    private func set(_ mirror: RegistryHosts.Host?, in directory: String) throws {
-        let file: String = directory + "/" + RegistryHosts.fileName
+    private func set(_ mirror: RegistryHosts.Host?, in name: String) throws {
+        let directory: String = "\(path)/\(name)"
+        let file: String = self.file(in: name)
         guard Directory.target(ofLink: file) == nil, Directory.target(ofLink: directory) == nil else {
             if mirror == nil { return }
             throw RegistryError(.configuration, "symbolic links are not followed")
@@ -151,7 +191,7 @@ struct NodeHosts {
         // A killed relay may have left it.
         unlink(file + ".chunkd")
         let old: [UInt8]? = try root.contents(file, limit: RegistryHosts.maxBytes)
-        let entry = old.flatMap(HostsEntry.removing)
+        let entry = old.flatMap { HostsEntry.removing(from: $0) }
         let own: [UInt8] = entry?.rest ?? old ?? []
         let scope: HostsEntry.Scope = entry?.scope ?? (old != nil ? .lines : .file)
         guard let mirror else {
@@ -160,12 +200,10 @@ struct NodeHosts {
             try retrying("unlink", file) { unlink(file) }
             return
         }
-        // `chunkctl mirror remove` would leave a changed file behind.
-        guard HostsFile.madeDirectories(of: own) == nil else {
-            throw RegistryError(.configuration, "chunkctl mirror install wrote it")
-        }
         // containerd uses a directory's certificates by itself only while there is no hosts.toml.
-        var hosts: RegistryHosts = own.isEmpty ? try Self.certificates(in: directory) : try RegistryHosts(toml: own)
+        var hosts: RegistryHosts =
+            own.isEmpty
+            ? addingServer(of: name, to: try Self.certificates(in: directory)) : try RegistryHosts(toml: own)
         let isCreated: Bool = own.isEmpty && scope != .lines
         let isKeySafe: Bool = isCreated || Self.protectsSecrets(of: hosts, file)
         let table = isKeySafe ? HostsKeys.ofThisProcess.mirror(mirror, before: hosts, in: directory) : mirror

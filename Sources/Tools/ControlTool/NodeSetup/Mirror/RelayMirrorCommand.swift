@@ -88,9 +88,7 @@ struct RelayMirrorCommand: AsyncParsableCommand {
     }
 
     private func update(_ hosts: NodeHosts, _ settings: AgentSettings, _ report: inout RelayReport) throws {
-        let mirror = RegistryHosts.Host(
-            address: "http://\(settings.mirror.listen)",
-            capabilities: settings.cluster.tagFallback > .zero ? ["pull", "resolve"] : ["pull"])
+        let mirror = MirrorOptions.table(settings)
         let registries: [String] = report.refusesPort ? [] : MirrorOptions.directories(settings)
         let errors = try hosts.update(mirror, for: registries, andNoOthers: report.isPortOpenToAll)
         report.failure = errors.values.compactMap { $0 as? SystemError }.map { "\($0)" }.min()

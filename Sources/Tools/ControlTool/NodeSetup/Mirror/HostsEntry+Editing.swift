@@ -1,17 +1,10 @@
+import ChunkCore
+import Integrity
+import NodePlan
 import RegistryClient
 
-/// The mirror's lines in one of the node's own `hosts.toml` files: docs/internals/formats/node.md, "Mirror-only nodes".
-enum HostsEntry {
-    /// What was created for the lines, and is removed with them.
-    enum Scope: String, CaseIterable {
-        case lines, file, directory
-
-        fileprivate var mark: [UInt8] { Array("\n# BEGIN chunkd (\(rawValue)): removed when its pod stops\n".utf8) }
-    }
-
-    private static let end = Array("# END chunkd\n".utf8)
-
-    static func text(_ hosts: RegistryHosts, scope: Scope) -> [UInt8] { scope.mark + hosts.toml.utf8 + end }
+extension HostsEntry {
+    static func text(_ hosts: RegistryHosts, scope: Scope) -> [UInt8] { marking(hosts.toml, scope: scope) }
 
     /// The file with `mirror` as its first host. Throws unless that is the only change to its meaning.
     static func adding(_ mirror: RegistryHosts.Host, to bytes: [UInt8]) throws -> [UInt8] {
@@ -37,12 +30,6 @@ enum HostsEntry {
 
     /// The file without the lines; nil if it has none.
     static func removing(from bytes: [UInt8]) -> (rest: [UInt8], scope: Scope)? {
-        for scope in Scope.allCases {
-            guard let first = bytes.firstRange(of: scope.mark),
-                let last = bytes[first.upperBound...].firstRange(of: end)
-            else { continue }
-            return (Array(bytes[..<first.lowerBound] + bytes[last.upperBound...]), scope)
-        }
-        return nil
+        removing(from: bytes) { SHA256.hash($0).hex }
     }
 }
