@@ -1,3 +1,4 @@
+import Concurrency
 import ControlAPI
 import Foundation
 import Testing

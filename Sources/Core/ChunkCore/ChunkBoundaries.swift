@@ -36,12 +36,6 @@ package struct ChunkBoundaries: Sendable {
 
     /// The first chunk at or after `low` that ends after `block`.
     private func search(_ block: UInt64, from low: Int) -> Int {
-        var low = low
-        var high = endBlocks.count - 1
-        while low < high {
-            let middle = (low + high) / 2
-            if UInt64(endBlocks[middle]) > block { high = middle } else { low = middle + 1 }
-        }
-        return low
+        endBlocks[low...].dropLast().firstSortedIndex { UInt64($0) > block }
     }
 }

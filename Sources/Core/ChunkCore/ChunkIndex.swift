@@ -117,15 +117,7 @@ package struct ChunkIndex: Equatable, Sendable {
     }
 
     /// The chunk that holds byte `offset`, which must be below `rawSize`.
-    private func chunk(at offset: UInt64) -> Int {
-        var low = 0
-        var high = ends.count - 1
-        while low < high {
-            let middle = (low + high) / 2
-            if ends[middle] > offset { high = middle } else { low = middle + 1 }
-        }
-        return low
-    }
+    private func chunk(at offset: UInt64) -> Int { ends.dropLast().firstSortedIndex { $0 > offset } }
 }
 
 // MARK: - caibx coding

@@ -13,28 +13,14 @@ package enum PathArgument {
         guard argument.utf8.first == UInt8(ascii: "/"), argument.utf8.contains(where: isSpecial) else {
             return argument
         }
-        let encoded: [UInt8] = argument.utf8.flatMap { (byte: UInt8) -> [UInt8] in
-            guard isSpecial(byte) || byte == UInt8(ascii: "%") || byte >= 0x80 else { return [byte] }
-            return Array(((byte < 16 ? "%0" : "%") + String(byte, radix: 16, uppercase: true)).utf8)
-        }
-        return scheme + String(decoding: encoded, as: UTF8.self)
+        return scheme + PercentEncoding.encode(argument) { !isSpecial($0) && $0 != UInt8(ascii: "%") && $0 < 0x80 }
     }
 
     /// The path of a word. Anything but a well-formed file URL is returned unchanged.
     package static func path(of word: String) -> String {
-        guard word.utf8.starts(with: (scheme + "/").utf8) else { return word }
-        var rest: ArraySlice<UInt8> = Array(word.utf8).dropFirst(scheme.utf8.count)
-        var bytes: [UInt8] = []
-        while let byte = rest.popFirst() {
-            guard byte == UInt8(ascii: "%") else {
-                bytes.append(byte)
-                continue
-            }
-            let digits: [Int] = rest.prefix(2).compactMap { Character(Unicode.Scalar($0)).hexDigitValue }
-            guard digits.count == 2, digits != [0, 0] else { return word }
-            bytes.append(UInt8(digits[0] << 4 | digits[1]))
-            rest = rest.dropFirst(2)
-        }
-        return String(validating: bytes, as: UTF8.self) ?? word
+        guard word.utf8.starts(with: (scheme + "/").utf8),
+            let path = PercentEncoding.decode(Array(word.utf8).dropFirst(scheme.utf8.count)), !path.utf8.contains(0)
+        else { return word }
+        return path
     }
 }

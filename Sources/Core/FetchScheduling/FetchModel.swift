@@ -229,12 +229,7 @@ package struct BlobLayout: Sendable {
     }
 
     private static func group(of chunk: Int, _ groups: [Group]) -> Int {
-        var (low, high) = (0, groups.count - 1)
-        while low < high {
-            let middle = (low + high) / 2
-            if groups[middle].chunks.upperBound > chunk { high = middle } else { low = middle + 1 }
-        }
-        return low
+        groups.dropLast().firstSortedIndex { $0.chunks.upperBound > chunk }
     }
 }
 

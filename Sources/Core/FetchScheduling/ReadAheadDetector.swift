@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// Follows the sequential readers of one blob, and names the chunks to fetch before they ask.
 ///
 /// It is told of the first access to every chunk, fetched or resident. Several readers at different places are followed
@@ -118,12 +120,8 @@ package struct ReadAheadDetector: Sendable {
     /// The end of the file that goes on after a chunk, in chunks. It is the chunk's own end when no file does.
     private func end(ofFileAt chunk: Int) -> Int {
         guard let files else { return chunkCount }
-        var (low, high) = (0, files.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if files[middle].lowerBound <= chunk { low = middle + 1 } else { high = middle }
-        }
-        return max(chunk + 1, low > 0 ? files[low - 1].upperBound : 0)
+        let next = files.firstSortedIndex { $0.lowerBound > chunk }
+        return max(chunk + 1, next > 0 ? files[next - 1].upperBound : 0)
     }
 
     /// The next window: four times the last while it is small, then twice (readahead's `get_next_ra_size`). Each step

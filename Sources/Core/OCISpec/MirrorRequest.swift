@@ -89,22 +89,9 @@ package struct MirrorRequest: Hashable, Sendable {
     /// Decodes the escapes of a query (RFC 3986 section 2.1). The result must be printable ASCII; nil for anything
     /// else.
     private static func unescape(_ text: Substring) -> String? {
-        var out: [UInt8] = []
-        var rest = Array(text.utf8)[...]
-        while let unit = rest.popFirst() {
-            var value = unit
-            if unit == UInt8(ascii: "%") {
-                guard let high = rest.popFirst()?.hexValue, let low = rest.popFirst()?.hexValue else {
-                    return nil
-                }
-                value = high << 4 | low
-            }
-            guard (0x21...0x7E).contains(value) else { return nil }
-            out.append(value)
-        }
-        return String(decoding: out, as: UTF8.self)
+        guard let decoded = PercentEncoding.decode(Array(text.utf8)[...]) else { return nil }
+        return decoded.utf8.allSatisfy { $0 > 32 && $0 < 127 } ? decoded : nil
     }
-
 }
 
 /// The reason why the mirror refuses a request. The raw value is a metric label. Closed set.

@@ -55,13 +55,8 @@ package struct Inventory: Equatable, Sendable {
     package subscript(id: WireID) -> Holding? { position(of: id).map { holdings[$0] } }
 
     private func position(of id: WireID) -> Int? {
-        var low = 0
-        var high = holdings.count
-        while low < high {
-            let middle = (low + high) / 2
-            if holdings[middle].layer.id < id { low = middle + 1 } else { high = middle }
-        }
-        return low < holdings.count && holdings[low].layer.id == id ? low : nil
+        let index = holdings.firstSortedIndex { $0.layer.id >= id }
+        return index < holdings.count && holdings[index].layer.id == id ? index : nil
     }
 }
 

@@ -1,3 +1,4 @@
+internal import ChunkCore
 package import GRDB
 internal import Glibc
 internal import LinuxSystem
@@ -193,8 +194,7 @@ package struct DatabaseFile: Sendable {
         {
             // A full xfs has no room for an empty log, and an immutable database needs none (sqlite.org/uri.html).
             configuration.readonly = true
-            let escaped: String = path.replacing("%", with: "%25").replacing("?", with: "%3F").replacing(
-                "#", with: "%23")
+            let escaped: String = PercentEncoding.encode(path, keeping: "/")
             return try DatabaseQueue(path: "file:\(escaped)?immutable=1", configuration: configuration)
         }
     }

@@ -1,4 +1,4 @@
-import Glibc
+import FoundationEssentials
 
 /// The fields of Kubernetes objects that the chart's programs read. A field that is absent decodes as nil.
 struct Metadata: Decodable, Sendable {
@@ -15,12 +15,7 @@ struct Metadata: Decodable, Sendable {
 
     /// Seconds since 1970. The API server writes RFC 3339 in UTC, without a fraction.
     var created: Double? {
-        let numbers = (creationTimestamp ?? "").split { !$0.isNumber }.compactMap { Int16($0).map { Int32($0) } }
-        guard numbers.count == 6 else { return nil }
-        var parts = tm()
-        (parts.tm_year, parts.tm_mon, parts.tm_mday) = (numbers[0] - 1900, numbers[1] - 1, numbers[2])
-        (parts.tm_hour, parts.tm_min, parts.tm_sec) = (numbers[3], numbers[4], numbers[5])
-        return Double(timegm(&parts))
+        creationTimestamp.flatMap { try? Date($0, strategy: .iso8601) }?.timeIntervalSince1970
     }
 }
 

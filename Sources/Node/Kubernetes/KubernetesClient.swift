@@ -1,3 +1,4 @@
+import ChunkCore
 import Concurrency
 import FoundationEssentials
 import Glibc
@@ -116,13 +117,7 @@ package final class KubernetesClient: Sendable {
     }
 
     /// Escapes a segment of a path, or a value in a query (RFC 3986, section 2.3).
-    package static func escaped(_ text: String) -> String {
-        text.utf8.map { byte in
-            let character = Character(Unicode.Scalar(byte))
-            let isPlain = byte < 128 && (character.isLetter || character.isNumber || "-._~".contains(character))
-            return isPlain ? String(character) : (byte < 16 ? "%0" : "%") + String(byte, radix: 16, uppercase: true)
-        }.joined()
-    }
+    package static func escaped(_ text: String) -> String { PercentEncoding.encode(text) }
 }
 
 /// The body of an error.

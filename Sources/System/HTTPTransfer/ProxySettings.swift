@@ -67,13 +67,7 @@ package struct ProxySettings: Sendable, Equatable {
     }
 
     private static func ipv4(_ text: some StringProtocol) -> UInt32? {
-        let parts = text.split(separator: ".", omittingEmptySubsequences: false)
-        guard parts.count == 4 else { return nil }
-        var value: UInt32 = 0
-        for part in parts {
-            guard let byte = UInt8(String(part)) else { return nil }
-            value = value << 8 | UInt32(byte)
-        }
-        return value
+        var address = in_addr()
+        return inet_pton(AF_INET, String(text), &address) == 1 ? UInt32(bigEndian: address.s_addr) : nil
     }
 }

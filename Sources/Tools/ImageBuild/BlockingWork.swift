@@ -1,3 +1,4 @@
+import Concurrency
 import Glibc
 import ImageFormat
 import LinuxSystem
@@ -20,12 +21,8 @@ func onThread<Value: Sendable>(
     _ name: String, _ cancellation: Cancellation, _ body: @escaping @Sendable () throws -> Value
 ) async throws -> Value {
     try await withTaskCancellationHandler {
-        try await withCheckedThrowingContinuation { continuation in
-            do {
-                // These threads decode deeply nested JSON, which needs more stack than a loop.
-                try Thread.start(name, stackSize: 2 << 20) { continuation.resume(with: Result { try body() }) }
-            } catch { continuation.resume(throwing: error) }
-        }
+        // These threads decode deeply nested JSON, which needs more stack than a loop.
+        try await OwnThread.run(name, stackSize: 2 << 20, body)
     } onCancel: {
         cancellation.cancel()
     }

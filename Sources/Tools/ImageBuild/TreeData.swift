@@ -206,11 +206,6 @@ struct TreeData: Sendable {
 
     /// The number of the last piece that begins at or before `offset`.
     private func piece(at offset: UInt64) -> Int {
-        var (low, high) = (0, pieces.count)
-        while high - low > 1 {
-            let middle = (low + high) / 2
-            if pieces[middle].start <= offset { low = middle } else { high = middle }
-        }
-        return low
+        max(0, pieces.firstSortedIndex { $0.start > offset } - 1)
     }
 }

@@ -1,6 +1,7 @@
 import ChunkCore
 import FoundationEssentials
 import Glibc
+import HTTPTransfer
 import ImageFormat
 import OCISpec
 import Snapshotter

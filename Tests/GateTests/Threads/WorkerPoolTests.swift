@@ -51,6 +51,16 @@ import Testing
         #expect(barrier.arrivals(5) == [0, 3, 4, 1, 2])
     }
 
+    @Test func jobsThatAreAddedBeforeTheStartWaitForTheOnlyThread() throws {
+        let (pool, barrier) = (WorkerPool("test", threads: 1...1, capacity: 2), Barrier())
+        let taken = (1...3).map { number in pool.add { barrier.arrive(number) } }
+        #expect(taken == [true, true, false] && pool.count == 2 && !pool.hasRoom)
+        try pool.start()
+        #expect(barrier.arrivals(1) == [1] && pool.threadCount == 1 && pool.count == 2)
+        barrier.open()
+        #expect(barrier.arrivals(2) == [1, 2])
+    }
+
     @Test func itemsThatWaitAreBatchedByCountAndSize() throws {
         let (pool, barrier) = (WorkerPool("test", threads: 1...1, capacity: 4, bufferSize: 100), Barrier())
         try pool.start()

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// All that is known about one blob: records, ordered by node number, and exact residency from replies.
 struct BlobRecords: Sendable {
     /// One node's record. It takes 32 bytes.
@@ -59,15 +61,7 @@ struct BlobRecords: Sendable {
     var isEmpty: Bool { entries.isEmpty && exact.isEmpty }
 
     /// The index of the node's entry, or the index at which it would be inserted.
-    private func place(of node: UInt32) -> Int {
-        var low = 0
-        var high = entries.count
-        while low < high {
-            let middle = (low + high) / 2
-            if entries[middle].node < node { low = middle + 1 } else { high = middle }
-        }
-        return low
-    }
+    private func place(of node: UInt32) -> Int { entries.firstSortedIndex { $0.node >= node } }
 
     subscript(_ node: UInt32) -> Entry? {
         let at = place(of: node)

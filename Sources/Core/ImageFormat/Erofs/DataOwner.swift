@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// The file that a range of a device mostly belongs to.
 package struct DataOwner: Equatable, Sendable {
     /// A range of bytes on a device, which has a number from 1.
@@ -51,17 +53,7 @@ package struct DataOwner: Equatable, Sendable {
     private static func first(
         of order: [Int], in locations: [Location], _ device: Int, endingAfter offset: UInt64
     ) -> Int {
-        var (low, high) = (0, order.count)
-        while low < high {
-            let middle = (low + high) / 2
-            let location = locations[order[middle]]
-            if (location.device, location.range.upperBound) > (device, offset) {
-                high = middle
-            } else {
-                low = middle + 1
-            }
-        }
-        return low
+        order.firstSortedIndex { (locations[$0].device, locations[$0].range.upperBound) > (device, offset) }
     }
 }
 

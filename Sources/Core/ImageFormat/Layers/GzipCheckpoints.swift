@@ -61,22 +61,13 @@ package struct GzipCheckpoints: Equatable, Sendable {
 
     /// The checkpoint from which a chunk is reached.
     package func checkpoint(of chunk: Int) -> Checkpoint {
-        var (low, high) = (0, checkpoints.count - 1)
-        while low < high {
-            let middle = (low + high + 1) / 2
-            if checkpoints[middle].chunk <= chunk { low = middle } else { high = middle - 1 }
-        }
-        return checkpoints[low]
+        checkpoints[checkpoints.dropFirst().firstSortedIndex { $0.chunk > chunk } - 1]
     }
 
     /// The stops within some chunks, without their end.
     package func stops(in chunks: Range<Int>) -> some Sequence<Stop> {
-        var (low, high) = (0, stops.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if stops[middle].chunk <= chunks.lowerBound { low = middle + 1 } else { high = middle }
-        }
-        return stops[low...].prefix { $0.chunk < chunks.upperBound }
+        let first = stops.firstSortedIndex { $0.chunk > chunks.lowerBound }
+        return stops[first...].prefix { $0.chunk < chunks.upperBound }
     }
 
     // MARK: - Coding

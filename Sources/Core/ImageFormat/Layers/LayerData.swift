@@ -42,12 +42,7 @@ package struct LayerData: Sendable {
 
     /// The first section that ends behind an offset of the device.
     private func section(endingAfter offset: UInt64) -> Int {
-        var (low, high) = (0, sections.count)
-        while low < high {
-            let middle = (low + high) / 2
-            if sections[middle].device + sections[middle].count > offset { high = middle } else { low = middle + 1 }
-        }
-        return low
+        sections.firstSortedIndex { $0.device + $0.count > offset }
     }
 
     /// Takes a range of the device out of the archive. A value belongs to one thread.

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// The address of a Hugging Face Hub or of a mirror, as in `HF_ENDPOINT`, and the URLs below it. Value type.
 package struct HubEndpoint: Hashable, Sendable, CustomStringConvertible {
     package static let standard: String = "https://huggingface.co"

@@ -6,7 +6,7 @@ import Synchronization
 /// that have left such work wait for it. The caller holds the turn.
 final class Cleanups: Sendable {
     private let turn: ImageTurn
-    private let thread = JobThread("admin-cleanup", capacity: 4096)
+    private let thread = WorkerPool("admin-cleanup", threads: 1...1, capacity: 4096)
     private let added = Atomic<Int>(0)
 
     init(turn: ImageTurn) { self.turn = turn }

@@ -10,7 +10,7 @@ final class Reservations: Sendable {
     private let store: Store
     private let blobs: BlobTable
     /// Allocates without `ImageAdmin.turn`, since that takes as long as an image is large.
-    private let thread = JobThread("reserve", capacity: 256)
+    private let thread = WorkerPool("reserve", threads: 1...1, capacity: 256)
     /// Bytes that were allocated on btrfs, whose statfs(2) may count them as free until the next commit. The lock is held
     /// from the measurement to the allocation.
     private let uncommitted = Mutex<UInt64>(0)

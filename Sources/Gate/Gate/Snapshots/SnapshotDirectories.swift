@@ -16,7 +16,7 @@ final class SnapshotDirectories: Sendable {
     private let store: Store
     private let log: GateLog
     private let engine: any Engine
-    private let quick = JobThread("snapshots", capacity: 256)
+    private let quick = WorkerPool("snapshots", threads: 1...1, capacity: 256)
     /// Measurements may take minutes, so a snapshot gets one thread. When 64 wait, further ones get EAGAIN.
     private let slow = SerialQueues<UInt64>("usage", threads: 4, capacity: 64)
 

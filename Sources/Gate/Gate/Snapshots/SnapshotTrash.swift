@@ -9,7 +9,7 @@ final class SnapshotTrash: Sendable {
     private let path: String
     private let counters: GateCounters
     private let log: GateLog
-    private let lane = JobThread("snapshot-trash", capacity: 1 << 16)
+    private let lane = WorkerPool("snapshot-trash", threads: 1...1, capacity: 1 << 16)
     private let next = Atomic<UInt64>(0)
     /// Whether directories were moved to the top. They take no places in the queue, which one tree could fill otherwise.
     private let hasMoved = Atomic(false)

@@ -2,6 +2,7 @@ import LinuxSystem
 
 /// Runs jobs in the order of their arrival on a number of threads that follows the load. Threads beyond the permanent
 /// ones start when jobs would have to wait, and end after a second without work. Buffers lose their pages then too.
+/// With a limit of one thread, jobs run one after the other.
 final class WorkerPool: Sendable {
     /// A job gets the private buffer of its thread, `bufferSize` bytes.
     typealias Job = @Sendable (UnsafeMutableRawBufferPointer) -> Void
@@ -54,11 +55,12 @@ final class WorkerPool: Sendable {
     ///   - capacity: limit of waiting jobs.
     init(_ name: String, threads: ClosedRange<Int>, capacity: Int, bufferSize: Int = 0) {
         (self.name, self.threads, self.capacity, self.bufferSize) = (name, threads, capacity, bufferSize)
+        // They count from now on, so that a job that is added before `start` waits for them, within the limit.
+        state.withLock { $0.threads = threads.lowerBound }
     }
 
     /// Starts the permanent threads.
     func start() throws(SystemError) {
-        state.withLock { $0.threads += threads.lowerBound }
         for number in 0..<threads.lowerBound { try startThread(number) }
     }
 
@@ -67,6 +69,14 @@ final class WorkerPool: Sendable {
 
     /// Whether another job would have to wait for one to end.
     var isSaturated: Bool { state.withLock { $0.waiting + $0.running >= threads.upperBound } }
+
+    /// The number of jobs that wait or run.
+    var count: Int { state.withLock { $0.waiting + $0.running } }
+
+    var hasRoom: Bool { state.withLock { $0.waiting < capacity } }
+
+    /// Queues a job that needs no buffer; false when there is no room.
+    func add(_ job: @escaping @Sendable () -> Void) -> Bool { add(isUrgent: false) { _ in job() } }
 
     /// Queues a job; false when there is no room. An urgent job precedes all others that wait.
     @discardableResult

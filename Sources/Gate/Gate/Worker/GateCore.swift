@@ -24,9 +24,9 @@ final class GateCore: Sendable {
     let layers: LayerAdmin
     let ports: KeptPorts
     /// Opens, mounts, unmounts, verifies and removes images, for chunkd and for chunksnap.
-    let admin = JobThread("admin", capacity: 256)
+    let admin = WorkerPool("admin", threads: 1...1, capacity: 256)
     /// Runs `findReads`, so that no mount is queued behind it.
-    let searches = JobThread("searches", capacity: 256)
+    let searches = WorkerPool("searches", threads: 1...1, capacity: 256)
     let store: Store
     let epoch: UInt64
     let deadlines: DeadlineWatch

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// Jobs that wait, in the order in which they become due.
 struct RestingJobs {
     private var jobs: [UInt64: BulkJob] = [:]

@@ -1,3 +1,4 @@
+internal import Concurrency
 internal import LinuxSystem
 internal import Synchronization
 
@@ -18,7 +19,7 @@ final class LayerCopier: Sendable {
     init(_ work: @escaping @Sendable () throws -> Void) {
         Task {
             do {
-                try await LayerCopy.onThread(work)
+                try await OwnThread.run("copy", work)
                 self.current.withLock { $0 = .complete }
             } catch { self.current.withLock { $0 = .failed("\(error)") } }
         }

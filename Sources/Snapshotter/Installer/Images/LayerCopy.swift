@@ -1,3 +1,4 @@
+internal import Concurrency
 internal import LinuxSystem
 
 /// Fills an empty directory with a layer's files. They never share an inode with the originals, so link counts stay as in
@@ -7,16 +8,7 @@ enum LayerCopy {
 
     /// Takes the advance copy, if there is one. The paths are the node's.
     static func copy(_ source: String, to target: String, on files: NodeFiles, by method: Method) async throws {
-        try await onThread { try fill(target, from: source, on: files, by: method) }
-    }
-
-    /// Runs work that blocks on the disk.
-    static func onThread<Value: Sendable>(_ work: @escaping @Sendable () throws -> Value) async throws -> Value {
-        try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Value, any Error>) in
-            do {
-                try Thread.start("copy") { continuation.resume(with: Result(catching: work)) }.detach()
-            } catch { continuation.resume(throwing: error) }
-        }
+        try await OwnThread.run("copy") { try fill(target, from: source, on: files, by: method) }
     }
 
     private static func fill(_ target: String, from source: String, on files: NodeFiles, by method: Method) throws {

@@ -1,3 +1,4 @@
+internal import ChunkCore
 internal import Containerd
 internal import NIOCore
 internal import NIOHTTP1
@@ -72,15 +73,6 @@ final class CallHandler: ChannelInboundHandler {
 
     /// Encodes a message. Printable ASCII except `%` stays as it is; other bytes become `%XX`.
     static func encoded(_ message: String) -> String {
-        let digits = Array("0123456789ABCDEF".utf8)
-        var out: [UInt8] = []
-        for byte in message.utf8 {
-            if (0x20...0x7E).contains(byte), byte != UInt8(ascii: "%") {
-                out.append(byte)
-            } else {
-                out += [UInt8(ascii: "%"), digits[Int(byte >> 4)], digits[Int(byte & 15)]]
-            }
-        }
-        return String(decoding: out, as: UTF8.self)
+        PercentEncoding.encode(message) { (0x20...0x7E).contains($0) && $0 != UInt8(ascii: "%") }
     }
 }

@@ -1,4 +1,5 @@
 import ArgumentParser
+import Concurrency
 import Containerd
 import ControlAPI
 import Glibc

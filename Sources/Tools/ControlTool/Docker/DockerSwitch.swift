@@ -1,3 +1,4 @@
+import Concurrency
 import Containerd
 import Glibc
 import LinuxSystem

@@ -1,5 +1,6 @@
 import ArgumentParser
 import ChunkCore
+import Concurrency
 import ControlAPI
 import Glibc
 import ImageFormat

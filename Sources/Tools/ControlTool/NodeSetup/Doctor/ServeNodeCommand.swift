@@ -1,4 +1,5 @@
 import ArgumentParser
+import Concurrency
 import Glibc
 import LinuxSystem
 import RegistryClient

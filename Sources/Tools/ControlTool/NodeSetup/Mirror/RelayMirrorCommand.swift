@@ -1,4 +1,5 @@
 import ArgumentParser
+import Concurrency
 import ControlAPI
 import Glibc
 import LinuxSystem

@@ -1,5 +1,6 @@
 import ArgumentParser
 import ChunkCore
+import Concurrency
 import Glibc
 import LinuxSystem
 

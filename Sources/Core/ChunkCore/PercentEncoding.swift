@@ -1,13 +1,16 @@
-import ChunkCore
-
 /// Percent-encoding (RFC 3986 section 2.1).
 package enum PercentEncoding {
     /// Encodes everything but unreserved characters and those of `kept`.
     package static func encode(_ text: some StringProtocol, keeping kept: String = "") -> String {
+        encode(text) { $0.isAlphanumeric || "-._~".utf8.contains($0) || kept.utf8.contains($0) }
+    }
+
+    /// Encodes every byte that is not plain. `isPlain` must be false for `%`, and for bytes outside ASCII.
+    package static func encode(_ text: some StringProtocol, unless isPlain: (UInt8) -> Bool) -> String {
         let digits: [UInt8] = Array("0123456789ABCDEF".utf8)
         var out: [UInt8] = []
         for unit in text.utf8 {
-            if unit.isAlphanumeric || "-._~".utf8.contains(unit) || kept.utf8.contains(unit) {
+            if isPlain(unit) {
                 out.append(unit)
             } else {
                 out += [UInt8(ascii: "%"), digits[Int(unit >> 4)], digits[Int(unit & 15)]]
