@@ -149,7 +149,6 @@ let package = Package(
 
         // Core: values, codecs and state machines. No Foundation, no clock, no I/O.
         ours("ChunkCore", []),
-        ours("PEMText"),
         ours("FairShare"),
         ours("OCISpec", ["ChunkCore"]),
         ours("ImageFormat", ["ChunkCore"]),
@@ -161,11 +160,11 @@ let package = Package(
         // System: one external interface each.
         ours("LinuxSystem", ["CLinux"]),
         ours("Concurrency", ["FairShare", "LinuxSystem", deque]),
-        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkCore", "PEMText"]),
+        ours("Integrity", ["CHashLanes", "COpenSSL", "ChunkCore"]),
         ours("Deflate", ["CIsal", "CZlib"]),
         ours("Zstandard", ["CZstd"]),
         ours("TOMLReading", ["ChunkCore", "NodePlan", toml]),
-        ours("HTTPTransfer", ["CCurl", "FairShare", "LinuxSystem", "PEMText", deque]),
+        ours("HTTPTransfer", ["CCurl", "ChunkCore", "FairShare", "LinuxSystem", deque]),
         ours("MirrorPort", ["CLinux", "CSockets", "LinuxSystem"]),
         ours("HTTPServing", ["FairShare", "LinuxSystem", http1, nioCore, nioPosix]),
         ours("Containerd", [http1, http2, nioCore, nioPosix, protobuf], exclude: ["Protos"]),
@@ -180,7 +179,7 @@ let package = Package(
         ours("Catalogue", ["ChunkCore", "LinuxSystem", grdb]),
         ours(
             "RegistryClient",
-            ["ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", "PEMText", toml, yams]),
+            ["ChunkCore", "Concurrency", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec", toml, yams]),
         ours(
             "Buckets",
             [
@@ -201,14 +200,14 @@ let package = Package(
             "PeerNetwork",
             [
                 "CLinux", "CTLS", "ChunkCore", "Concurrency", "Gossip", "HTTPServing", "HTTPTransfer", "LinuxSystem",
-                "PEMText", "Zstandard", http1, nioCore, nioPosix, nioSSL, nioTLS, protobuf,
+                "Zstandard", http1, nioCore, nioPosix, nioSSL, nioTLS, protobuf,
             ], exclude: ["GossipWire/Protos"]),
-        ours("Kubernetes", ["Concurrency", "HTTPTransfer", "LinuxSystem"]),
+        ours("Kubernetes", ["ChunkCore", "Concurrency", "HTTPTransfer", "LinuxSystem"]),
         ours(
             "PKI",
             [
                 "CTLS", "ChunkCore", "HTTPServing", "HTTPTransfer", "Integrity", "Kubernetes",
-                "LinuxSystem", "PEMText", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
+                "LinuxSystem", "PeerNetwork", "Telemetry", http1, logging, nioCore, nioPosix, nioSSL,
             ]),
         ours(
             "ChartPrograms",
@@ -318,8 +317,8 @@ let package = Package(
         ours(
             "Installer",
             [
-                "CLinux", "ChunkCore", "Concurrency", "Containerd", "LinuxSystem", "NodePlan", "PEMText", "TOMLReading",
-                nioCore, protobuf,
+                "CLinux", "ChunkCore", "Concurrency", "Containerd", "LinuxSystem", "NodePlan", "TOMLReading", nioCore,
+                protobuf,
             ],
             exclude: ["Protos"]),
         ours(
@@ -339,15 +338,15 @@ let package = Package(
         ours(
             "ImageBuild",
             [
-                "ChunkCore", "Deflate", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec", "RegistryClient",
-                "Zstandard",
+                "ChunkCore", "Concurrency", "Deflate", "ImageFormat", "Integrity", "LinuxSystem", "OCISpec",
+                "RegistryClient", "Zstandard",
             ]),
         ours(
             "ControlTool",
             [
                 "Buckets", "CLinux", "CWebPage", "ChartPrograms", "ChunkCore", "Concurrency", "Containerd",
                 "ControlAPI", "HTTPServing", "HTTPTransfer", "ImageBuild", "ImageFormat", "Integrity", "LazyIndex",
-                "LinuxSystem", "MirrorPort", "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "ReadInterception",
+                "LinuxSystem", "MirrorPort", "NodePlan", "OCISpec", "PKI", "PeerNetwork", "ReadInterception",
                 "RegistryClient", "Settings", "TOMLReading", "Zstandard", argumentParser, nioCore,
             ], exclude: ["UI/Page"]),
         ours(
@@ -486,7 +485,7 @@ let package = Package(
                 "ControlTool",
                 "Deflate", "Fetching", "ImageState", "RetentionPlan",
                 "Gossip", "HTTPTransfer", "ImageFormat", "Installer", "Integrity", "Kubernetes", "LazyIndex", "Mirror",
-                "NodePlan", "OCISpec", "PEMText", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
+                "NodePlan", "OCISpec", "PKI", "PeerNetwork", "RegistryClient", "Settings", "Snapshotter",
                 "TOMLReading", "Zstandard",
             ], path: "Tests/Fuzz", exclude: ["Corpus"], swiftSettings: strict + unoptimized),
         tests(
@@ -559,7 +558,6 @@ let package = Package(
             ]),
         tests("NodePlanTests", ["NodePlan", "NodeTestSupport", "TOMLReading"]),
         tests("OCISpecTests", ["ChunkCore", "OCISpec", "TestSupport"]),
-        tests("PEMTextTests", ["ChunkCore", "Integrity", "PEMText"]),
         tests(
             "PKITests",
             [

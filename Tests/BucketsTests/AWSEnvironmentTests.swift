@@ -38,6 +38,11 @@ struct AWSEnvironmentTests {
         #expect(throws: RegistryError.self) { try profile(config: config, ["AWS_PROFILE": "other"]) }
     }
 
+    @Test func aFileInUTF16IsNamed() {
+        let error = #expect(throws: RegistryError.self) { try profile(config: "[\0d\0") }
+        #expect(error?.message.contains("/config: it has NUL bytes") == true)
+    }
+
     @Test func aProcessThatFailsIsNotQuoted() throws {
         let json = #"{"Version": 1, "AccessKeyId": "id", "SecretAccessKey": "secret"}"#
         #expect(

@@ -73,6 +73,8 @@ import Testing
         #expect(SeedFinder.seedNames(settings).names.suffix(2) == ["c.example", "10.0.0.2:1"])
         settings.seedsFile = try directory.write("seeds", "\u{FEFF}c.example  # rack 4\r10.0.0.2:1, d.example")
         #expect(SeedFinder.seedNames(settings).names.suffix(3) == ["c.example", "10.0.0.2:1", "d.example"])
+        settings.seedsFile = try directory.write("seeds", "c\0.\0e\0")
+        #expect(SeedFinder.seedNames(settings).problems.first?.detail.contains("/seeds: it has NUL bytes") == true)
         settings.seedsFile = "/nonexistent"
         let (names, problems) = SeedFinder.seedNames(settings)
         #expect(names.count == 3, "the list counts although the file is not there yet")

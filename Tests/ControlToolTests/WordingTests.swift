@@ -140,8 +140,8 @@ import Testing
     @Test func doctorReportsAnUnusableFileOfIndexerAuthorities() throws {
         let files = try TemporaryDirectory()
         try files.write("empty", "")
-        try files.write("valid", "-----BEGIN CERTIFICATE-----\r-----END CERTIFICATE-----")
-        try files.write("key", "-----BEGIN PRIVATE KEY-----\n")
+        try files.write("valid", TemporaryDirectory.text(of: try TestPKI(in: files).caFile))
+        try files.write("key", "-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n")
         for name in ["missing", "empty", "valid"] {
             #expect(NodeChecks.indexerAuthorities(in: "\(files.path)/\(name)") == nil)
         }

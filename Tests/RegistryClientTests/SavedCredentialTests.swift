@@ -20,6 +20,20 @@ import Testing
         #expect(try login()?.credential == .password(username: "u", password: "pw"))
     }
 
+    @Test(arguments: ["auth.json", "username", "password"]) func aFileInUTF16IsNamed(name: String) throws {
+        for plain in ["username", "password"] { try files.write("r.example/" + plain, "u") }
+        let path: String = try files.write("r.example/" + name, "{\0}\0")
+        let message: String? = #expect(throws: RegistryError.self) { try login() }?.message
+        #expect(message == "\(path): it has NUL bytes, as UTF-16 does; save it as UTF-8")
+    }
+
+    @Test func anOptionalHubTokenInUTF16IsNamed() throws {
+        let path: String = try files.write("token", "h\0f\0")
+        let source = HubTokenSource(.file(path, isRequired: false))
+        #expect(try source.read() == nil)
+        #expect(source.problem?.hasPrefix("\(path): it has NUL bytes") == true)
+    }
+
     @Test func nullMeansNotSet() throws {
         let path: String = try files.write(
             "r.example/auth.json",

@@ -8,7 +8,7 @@ import Testing
 @_silgen_name("setfsuid") private func setFileSystemUser(_ user: uid_t) -> Int32
 
 @Suite("A configured file that cannot be used is named", .timeLimit(.minutes(2))) struct UnusableFileTests {
-    private static let pem: String = "-----BEGIN CERTIFICATE-----"
+    private static let pem: String = "-----BEGIN CERTIFICATE-----\n-----END CERTIFICATE-----\n"
     private let files: TemporaryDirectory
 
     init() throws {
@@ -32,6 +32,12 @@ import Testing
         chmod(path, 0)
         #expect(problems().map { $0.contains("may not read \(path): chown") } == [true])
         #expect(unprivileged { configuration.host("r.example") } == HostConfiguration())
+    }
+
+    @Test(arguments: ["ca.crt", "client.crt", "client.key"]) func withAnIndentedBlock(name: String) throws {
+        let path: String = try files.write("r.example/" + name, Self.pem + "  " + Self.pem)
+        let found = RegistryConfiguration(registriesDirectory: files.path).fileProblems(of: ["r.example"])
+        #expect(found == ["\(path): line 3 is indented; remove the indentation"])
     }
 
     @Test func behindAClosedDirectory() throws {

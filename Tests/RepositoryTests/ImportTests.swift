@@ -50,7 +50,7 @@ struct ImportTests {
     func gateStaysSmall() throws {
         let permitted: Set<String> = [
             "chunkgate", "Gate", "ReadInterception", "ChunkCore", "ImageFormat", "Integrity", "LinuxSystem",
-            "Zstandard", "PEMText", "CHashLanes", "CLinux", "COpenSSL", "CZstd",
+            "Zstandard", "CHashLanes", "CLinux", "COpenSSL", "CZstd",
         ]
         let linked = try Imports.targets.get().filter { permitted.contains($0.name) }
         #expect(linked.count == permitted.count)

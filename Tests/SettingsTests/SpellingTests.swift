@@ -36,9 +36,10 @@ func loaded(_ yaml: String) throws -> AgentSettings { try loaded(Array(yaml.utf8
     ])
     func bothSpellingsMeanTheSame(typed: String, plain: String) throws { #expect(try loaded(typed) == loaded(plain)) }
 
-    @Test func utf16IsRead() throws {
+    @Test func utf16IsRefusedWithTheFileAndTheCause() {
         let bytes: [UInt8] = "\u{FEFF}runDir: /a\r\n".utf16.flatMap { [UInt8($0 & 0xFF), UInt8($0 >> 8)] }
-        #expect(try loaded(bytes).runDirectory == "/a")
+        let message = #expect(throws: SettingsError.self) { try loaded(bytes) }?.description ?? ""
+        #expect(message.contains(".yaml") && message.contains("UTF-16"), "\(message)")
     }
 
     @Test func aMirrorMayHaveAPrefix() throws {

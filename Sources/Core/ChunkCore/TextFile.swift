@@ -1,5 +1,4 @@
-/// A small text file as an editor on any system saves it: with or without a byte order mark, in UTF-8 or marked UTF-16,
-/// with LF, CRLF or CR. Every line-based file that people write is read through this type. Callers limit the size.
+/// A small text file that a user has written: UTF-8, with or without a byte order mark. Callers limit the size.
 package struct TextFile: Equatable, Sendable {
     /// A line that has content.
     package struct Line: Equatable, Sendable {
@@ -9,33 +8,33 @@ package struct TextFile: Equatable, Sendable {
         package let words: [String]
     }
 
-    /// The content without a byte order mark. UTF-16 has been converted to UTF-8; other bytes are unchanged.
-    package let bytes: [UInt8]
+    /// Why bytes are not text. It never quotes them. Callers add the name of the file.
+    package struct EncodingError: Error, Equatable, CustomStringConvertible {
+        package let description: String
 
-    private static let lineFeed: UInt8 = 10
-    private static let carriageReturn: UInt8 = 13
+        static let invalid = EncodingError(description: "it is not valid UTF-8; save it as UTF-8")
+        static let nul = EncodingError(description: "it has NUL bytes, as UTF-16 does; save it as UTF-8")
+    }
 
-    package init(_ raw: [UInt8]) {
-        let isLittleEndian: Bool = raw.starts(with: [0xFF, 0xFE])
-        // Windows PowerShell's `>` writes UTF-16.
-        guard isLittleEndian || raw.starts(with: [0xFE, 0xFF]), raw.count % 2 == 0 else {
-            bytes = raw.starts(with: [0xEF, 0xBB, 0xBF]) ? Array(raw.dropFirst(3)) : raw
-            return
-        }
-        let units: [UInt16] = stride(from: 2, to: raw.count, by: 2).map { (at: Int) -> UInt16 in
-            let unit: UInt16 = UInt16(raw[at]) << 8 | UInt16(raw[at + 1])
-            return isLittleEndian ? unit.byteSwapped : unit
-        }
-        bytes = Array(String(decoding: units, as: UTF16.self).utf8)
+    /// The content without a byte order mark.
+    package let text: String
+
+    /// ASCII in UTF-16 is valid UTF-8, so a NUL is refused too. A line that was appended as UTF-16 would be misread.
+    package init(_ bytes: [UInt8]) throws(EncodingError) {
+        guard !bytes.contains(0) else { throw .nul }
+        guard let text = String(validating: bytes.droppingByteOrderMark, as: UTF8.self) else { throw .invalid }
+        self.text = text
+    }
+
+    /// Content that has been decoded already, such as a variable that was filled from a file.
+    package init(text: some StringProtocol) {
+        self.text = String(decoding: text.utf8.droppingByteOrderMark, as: UTF8.self)
     }
 
     /// The lines, split at white space. `#` starts a comment, and lines without words are left out.
     package var lines: [Line] {
         var lines: [Line] = []
-        // CRLF is one Character.
-        let all: [Substring] = String(decoding: bytes, as: UTF8.self)
-            .split(omittingEmptySubsequences: false) { $0 == "\n" || $0 == "\r\n" || $0 == "\r" }
-        for (index, line) in all.enumerated() {
+        for (index, line) in text.split(omittingEmptySubsequences: false, whereSeparator: \.isNewline).enumerated() {
             let words: [String] = line.unicodeScalars.prefix { $0 != "#" }.split(whereSeparator: Self.isSpace)
                 .map { String(Substring($0)) }
             if !words.isEmpty { lines.append(Line(number: index + 1, words: words)) }
@@ -46,8 +45,9 @@ package struct TextFile: Equatable, Sendable {
     /// The file as one value, such as a password, without the blank lines around it and its final line end. Spaces, `#`
     /// and inner line ends may be part of a secret, so they stay.
     package var value: String {
-        func isEnd(_ byte: UInt8) -> Bool { byte == Self.lineFeed || byte == Self.carriageReturn }
+        func isEnd(_ byte: UInt8) -> Bool { byte == UInt8(ascii: "\n") || byte == UInt8(ascii: "\r") }
         func isContent(_ byte: UInt8) -> Bool { !isEnd(byte) && byte != 32 && byte != 9 }
+        let bytes = Array(text.utf8)
         guard let first = bytes.firstIndex(where: isContent), let last = bytes.lastIndex(where: isContent) else {
             return ""
         }
@@ -67,4 +67,9 @@ package struct TextFile: Equatable, Sendable {
     private static func isSpace(_ scalar: Unicode.Scalar) -> Bool {
         scalar.properties.isWhitespace || scalar == "\u{FEFF}" || scalar == "\u{200B}"
     }
+}
+
+extension Collection<UInt8> {
+    /// The bytes without UTF-8's byte order mark at their start.
+    package var droppingByteOrderMark: SubSequence { dropFirst(starts(with: [0xEF, 0xBB, 0xBF]) ? 3 : 0) }
 }

@@ -160,7 +160,9 @@ extension AccessTrace {
         guard file.count <= Self.maxBytes else {
             throw OCISpecError(.limitExceeded, "trace has more than \(Self.maxBytes) bytes")
         }
-        try self.init(lines: TextFile(file).lines.lazy.map { ($0.number, $0.words.map { ArraySlice($0.utf8) }) })
+        let text: TextFile
+        do { text = try TextFile(file) } catch { throw Self.invalid(nil, "cannot be read: \(error)") }
+        try self.init(lines: text.lines.lazy.map { ($0.number, $0.words.map { ArraySlice($0.utf8) }) })
     }
 
     private init(lines: some Sequence<(Int, [ArraySlice<UInt8>])>) throws(OCISpecError) {

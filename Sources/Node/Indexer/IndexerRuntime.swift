@@ -19,7 +19,6 @@ import Telemetry
 package final class IndexerRuntime: Sendable {
     /// How often the certificate's files are looked at.
     private static let identityInterval = Duration.seconds(5)
-    private static let maxFile = 1 << 20
 
     private let settings: AgentSettings
     /// Reads the objects of buckets.
@@ -87,9 +86,7 @@ package final class IndexerRuntime: Sendable {
     ) -> @Sendable () throws -> IndexMaker.Signer {
         let logged = Monitor<Set<Digest>>([])
         return {
-            let signer = try IndexMaker.Signer(
-                certificate: try File(path: settings.certFile, flags: O_RDONLY).contents(limit: maxFile),
-                key: try File(path: settings.keyFile, flags: O_RDONLY).contents(limit: maxFile))
+            let signer = try IndexMaker.Signer(certificateFile: settings.certFile, keyFile: settings.keyFile)
             if logged.withLock({ $0.insert(signer.keyID).inserted }) {
                 logger.info("using a signing key", metadata: ["key": "\(signer.keyID)"])
             }

@@ -19,6 +19,16 @@ package struct IndexMaker: Sendable {
         /// The `keyID` of its attestations.
         package let keyID: Digest
 
+        /// Reads both files. Blocks.
+        package init(certificateFile: String, keyFile: String) throws {
+            func read(_ path: String) throws -> [UInt8] {
+                let bytes = try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)
+                if let problem = PEMFile(bytes).problem { throw LazyIndexError.malformedFile(path, problem: problem) }
+                return bytes
+            }
+            try self.init(certificate: read(certificateFile), key: read(keyFile))
+        }
+
         /// Both in PEM. The first certificate is the indexer's own.
         package init(certificate: [UInt8], key: [UInt8]) throws(LazyIndexError) {
             guard let der = LayerAttestation.certificate(inPEM: certificate) else { throw .cannotSign }

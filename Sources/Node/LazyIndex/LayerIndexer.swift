@@ -147,6 +147,7 @@ package enum LazyIndexError: Error, CustomStringConvertible {
     case notOCIImage(Digest)
     case wrongArchive(layer: Digest, expected: Digest, found: Digest)
     case cannotSign
+    case malformedFile(String, problem: String)
     /// A Hub model or a selection of files has no manifest in a registry that an index could refer to.
     case notPublished(Reference)
     case noIndex(String)
@@ -169,6 +170,7 @@ package enum LazyIndexError: Error, CustomStringConvertible {
         case .exceedsCache(let size, let limit):
             "the index of a layer needs \(size) bytes, but indexer.cacheSize is \(limit)"
         case .indexer(let answer): "unusable response from the indexer: \(answer)"
+        case .malformedFile(let path, let problem): "\(path): \(problem)"
         case .cannotSign:
             "signing needs the certificate of an indexer and its own key, in PEM: see chunkctl pki issue --indexer"
         }

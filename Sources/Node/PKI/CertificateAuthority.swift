@@ -23,7 +23,11 @@ struct CertificateAuthority: Sendable {
         do throws(IdentityError) { all = try TrustBundle(pem: Array(bundle.utf8)).certificates } catch {
             throw IssuerError(.malformed, "ca.crt: \(error.message)")
         }
-        guard let key = try? PrivateKey(pem: Array(keyPEM.utf8)), ctls_is_authority_key(key.pointer) == 1 else {
+        let key: PrivateKey
+        do throws(IdentityError) { key = try PrivateKey(pem: Array(keyPEM.utf8)) } catch {
+            throw IssuerError(.malformed, "ca.key: \(error.message)")
+        }
+        guard ctls_is_authority_key(key.pointer) == 1 else {
             throw IssuerError(.malformed, "ca.key is not an unencrypted ECDSA, Ed25519 or RSA key in PEM")
         }
         guard let certificate = all.filter(key.belongs).max(by: { $0.notAfter < $1.notAfter }) else {

@@ -1,9 +1,9 @@
 import CTLS
-import PEMText
+import ChunkCore
 
 enum PEM {
     /// The text of a file, in the form in which it is passed on to other nodes.
-    static func text(of file: [UInt8]) -> String { String(decoding: PEMText(file).bytes, as: UTF8.self) }
+    static func text(of file: [UInt8]) -> String { String(decoding: PEMFile(file).bytes, as: UTF8.self) }
 
     /// The text that `write` produces with OpenSSL. If it returns false, the error has `failure` and OpenSSL's reason.
     static func text(orFail failure: String, _ write: (OpaquePointer) -> Bool) throws(IssuerError) -> String {

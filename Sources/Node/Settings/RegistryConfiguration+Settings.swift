@@ -110,6 +110,6 @@ extension AgentSettings {
             throw SettingsError(
                 .unreadable, key: "registries.\(registry.host).passwordFile", origin: error.origin, error.message)
         }
-        return TextFile(Array(text.utf8)).value
+        return TextFile(text: text).value
     }
 }

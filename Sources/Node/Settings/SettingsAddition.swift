@@ -42,7 +42,9 @@ package enum SettingsAddition {
     }
 
     private static func document(_ bytes: [UInt8], _ file: String) throws(SettingsError) -> YAMLDocument {
-        try YAMLDocument(String(decoding: TextFile(bytes).bytes, as: UTF8.self), file: file)
+        let text: String
+        do { text = try TextFile(bytes).text } catch { throw SettingsError(.unreadable, origin: file, "\(error)") }
+        return try YAMLDocument(text, file: file)
     }
 
     private static func quoted(_ value: String) -> String { "'" + value.replacing("'", with: "''") + "'" }

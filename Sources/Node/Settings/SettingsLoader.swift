@@ -120,10 +120,7 @@ package struct SettingsLoader: Sendable {
             throw failure(String(cString: strerror(error.errno)))
         }
         guard bytes.count <= limit else { throw failure("over \(limit) bytes") }
-        guard let text = String(validating: TextFile(bytes).bytes, as: UTF8.self) else {
-            throw failure("not UTF-8; save it as UTF-8")
-        }
-        return text
+        do { return try TextFile(bytes).text } catch { throw failure("\(error)") }
     }
 
     /// Advice on how to let this process read a file that it has no right to read.

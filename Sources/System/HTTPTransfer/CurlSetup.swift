@@ -59,10 +59,6 @@ struct CurlSetup {
         }
     }
 
-    private mutating func pem(_ path: String, _ fileOption: CURLoption, or blobOption: CURLoption) {
-        if let text = ConvertedFiles.pem(of: path) { blob(blobOption, text) } else { string(fileOption, path) }
-    }
-
     /// Sets the options that are the same for every exchange: callbacks on, and all unused features off.
     private mutating func fixed(_ exchange: Exchange) {
         let user = Unmanaged.passUnretained(exchange).toOpaque()
@@ -105,7 +101,7 @@ struct CurlSetup {
         string(CURLOPT_NOPROXY, "")
         if request.proxy != nil {
             long(CURLOPT_PROXYPORT, Int(request.defaultPort))
-            if let file = SystemAuthorities.file { pem(file, CURLOPT_PROXY_CAINFO, or: CURLOPT_PROXY_CAINFO_BLOB) }
+            if let file = SystemAuthorities.file { string(CURLOPT_PROXY_CAINFO, file) }
         }
         if let path = request.unixSocketPath { string(CURLOPT_UNIX_SOCKET_PATH, path) }
         // `NameResolver` looks names up. If libcurl ever does it, its thread is left behind and not waited for.
@@ -150,17 +146,17 @@ struct CurlSetup {
         long(CURLOPT_SSL_VERIFYPEER, security.isVerified ? 1 : 0)
         long(CURLOPT_SSL_VERIFYHOST, security.isVerified ? 2 : 0)
         if let file = security.caFile {
-            pem(file, CURLOPT_CAINFO, or: CURLOPT_CAINFO_BLOB)
+            string(CURLOPT_CAINFO, file)
             keep(ccurl_set_ca_cache_seconds(easy, Self.caFileSeconds))
             // libcurl's built-in directory of CAs would be trusted as well.
             pointer(CURLOPT_CAPATH, nil)
         } else if let authorities = security.authorities {
             blob(CURLOPT_CAINFO_BLOB, exchange.searchesAllAuthorities ? authorities.pem : authorities.additionalPEM)
         } else if let file = SystemAuthorities.file {
-            pem(file, CURLOPT_CAINFO, or: CURLOPT_CAINFO_BLOB)
+            string(CURLOPT_CAINFO, file)
         }
-        if let file = security.clientCertificateFile { pem(file, CURLOPT_SSLCERT, or: CURLOPT_SSLCERT_BLOB) }
-        if let file = security.clientKeyFile { pem(file, CURLOPT_SSLKEY, or: CURLOPT_SSLKEY_BLOB) }
+        if let file = security.clientCertificateFile { string(CURLOPT_SSLCERT, file) }
+        if let file = security.clientKeyFile { string(CURLOPT_SSLKEY, file) }
     }
 
     private mutating func message(_ exchange: Exchange) throws(TransferError) {

@@ -1,6 +1,6 @@
+import ChunkCore
 import Glibc
 import LinuxSystem
-import PEMText
 
 /// The system's CA certificates and additional ones, as one PEM bundle in memory. It is compared by identity, because a
 /// bundle has hundreds of KiB.
@@ -19,8 +19,8 @@ package final class ExtendedAuthorities: Hashable, Sendable {
     /// Reads the system's bundle, so it blocks. `additional` are the contents of PEM files.
     package init(_ additional: [[UInt8]]) {
         let system: [UInt8]? = try? File(path: Self.systemFile, flags: O_RDONLY).contents(limit: Self.maxSystemBytes)
-        additionalPEM = additional.flatMap { PEMText($0).bytes + [UInt8(ascii: "\n")] }
-        pem = PEMText(system ?? []).bytes + [UInt8(ascii: "\n")] + additionalPEM
+        additionalPEM = additional.flatMap { PEMFile($0).bytes + [UInt8(ascii: "\n")] }
+        pem = PEMFile(system ?? []).bytes + additionalPEM
     }
 
     package static func == (left: ExtendedAuthorities, right: ExtendedAuthorities) -> Bool { left === right }

@@ -1,25 +1,28 @@
 import COpenSSL
 import ChunkCore
-import PEMText
 
 /// The signing keys that the file of indexer CAs excludes, with lines `distrust sha256:HEX` outside its certificates.
 package struct DistrustedKeys: Sendable {
     /// Nil if the list cannot be known. It then excludes every key.
     package let keys: Set<Digest>?
-    /// Names the line that makes the list unknown.
+    /// Names the line or the encoding that makes the list unknown.
     package let problem: String?
 
     package static let unknown = DistrustedKeys(keys: nil)
 
-    private init(keys: Set<Digest>?) {
+    private init(keys: Set<Digest>?, problem: String? = nil) {
         self.keys = keys
-        problem = nil
+        self.problem = problem
     }
 
-    /// A mistyped line makes the list unknown, so that the key that it meant does not stay trusted.
+    /// A line that is mistyped or not UTF-8 makes the list unknown, so that the key that it meant does not stay trusted.
     package init(pem: [UInt8]) {
+        do { self = Self(try TextFile(pem)) } catch { self = Self(keys: nil, problem: "\(error)") }
+    }
+
+    private init(_ file: TextFile) {
         func key(_ words: [String]) -> Digest? { words.count == 2 && words[0] == "distrust" ? Digest(words[1]) : nil }
-        let lines = TextFile(PEMText(pem).bytes).lines.map(\.words).filter { $0.contains(where: Self.concernsKey) }
+        let lines = file.lines.map(\.words).filter { $0.contains(where: Self.concernsKey) }
         let mistyped = lines.first { key($0) == nil }?.joined(separator: " ")
         problem = mistyped.map { "the line \(String($0.prefix(100)).debugDescription) is not `distrust sha256:HEX`" }
         keys = mistyped == nil ? Set(lines.compactMap(key)) : nil

@@ -27,7 +27,7 @@ import RegistryClient
 
 /// A reference, an endpoint, a key and a region on four lines, and all of it as a profile's file.
 @Sendable func fuzzBucketText(_ bytes: [UInt8]) {
-    _ = AWSConfigFile(bytes)
+    _ = AWSConfigFile(String(decoding: bytes, as: UTF8.self))
     let lines = bytes.split(separator: 10).map { String(decoding: $0, as: UTF8.self) } + ["", "", "", ""]
     guard let reference = try? Reference("s3://" + lines[0]) else { return }
     require((try? Reference(reference.canonical)) == reference, "a reference changes")

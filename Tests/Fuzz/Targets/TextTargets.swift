@@ -1,14 +1,19 @@
 import ChunkCore
 import Integrity
 import OCISpec
-import PEMText
 
 let textFuzzTargets: [FuzzTarget] = [
     FuzzTarget(name: "text-file", run: fuzzTextFile), FuzzTarget(name: "setting-value", run: fuzzSettingValue),
 ]
 
 @Sendable private func fuzzTextFile(_ bytes: [UInt8]) {
-    let file: TextFile = TextFile(bytes)
+    let pem = PEMFile(bytes)
+    require(PEMFile(Array(pem.certificates.joined())).certificates == pem.certificates, "a certificate is lost")
+    let distrusted = DistrustedKeys(pem: bytes)
+    guard let file = try? TextFile(bytes) else {
+        return require(
+            distrusted.keys == nil && distrusted.problem != nil, "keys stay trusted although a file is refused")
+    }
     var previous: Int = 0
     for line in file.lines {
         require(line.number > previous && !line.words.isEmpty, "line \(line.number) is empty or out of order")
@@ -18,12 +23,7 @@ let textFuzzTargets: [FuzzTarget] = [
     }
     require(file.value.utf8.last != 10 && file.value.utf8.last != 13, "a value with its line end")
     require(file.trimmedValue.utf8.count <= file.value.utf8.count, "trimming adds bytes")
-    let pem = PEMText(bytes)
-    require(!pem.bytes.contains(13) && PEMText(pem.bytes).certificates.count >= pem.certificates.count, "PEM is lost")
-    let distrusted = DistrustedKeys(pem: bytes)
-    // Outside ASCII, the two types may read different lines.
-    for line in (bytes.allSatisfy { $0 > 0 && $0 < 128 } ? file : TextFile(pem.bytes)).lines
-    where line.words[0] == "distrust" {
+    for line in file.lines where line.words[0] == "distrust" {
         require(distrusted.excludes(line.words.last.flatMap { Digest($0) }), "the key of \(line) stays trusted")
     }
     if let trace = try? AccessTrace(file: bytes) {

@@ -35,7 +35,7 @@ package struct BucketProfile: Hashable, Sendable, CustomStringConvertible {
     /// Other variables are ignored, and a blank one counts as unset.
     package init(variables: [String: String] = [:]) {
         func value(_ name: String) -> String? {
-            variables[name].map { TextFile(Array($0.utf8)).trimmedValue }.flatMap { $0.isEmpty ? nil : $0 }
+            variables[name].map { TextFile(text: $0).trimmedValue }.flatMap { $0.isEmpty ? nil : $0 }
         }
         for field in Field.allCases { values[field] = ([field.rawValue] + field.otherNames).compactMap(value).first }
         if let host: String = values[.endpoint], !host.contains("://") {

@@ -5,11 +5,11 @@ package struct AWSConfigFile: Sendable {
     /// By the words of a section's name. A nested setting is named `OUTER.INNER`.
     package private(set) var sections: [[String]: [String: String]] = [:]
 
-    package init(_ bytes: [UInt8]) {
+    package init(_ file: String) {
         var section: [String] = []
         /// The last setting without a value, to which lines with more indentation belong.
         var outer: (name: String, indentation: Int)?
-        for line in String(decoding: TextFile(bytes).bytes, as: UTF8.self).split(whereSeparator: \.isNewline) {
+        for line in file.split(whereSeparator: \.isNewline) {
             let text: String = Self.trimmed(line)
             if text.hasPrefix("#") || text.hasPrefix(";") { continue }
             if text.hasPrefix("[") {
@@ -32,5 +32,5 @@ package struct AWSConfigFile: Sendable {
         }
     }
 
-    private static func trimmed(_ text: Substring) -> String { TextFile(Array(text.utf8)).trimmedValue }
+    private static func trimmed(_ text: Substring) -> String { TextFile(text: text).trimmedValue }
 }

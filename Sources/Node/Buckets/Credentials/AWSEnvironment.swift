@@ -59,8 +59,8 @@ package struct AWSEnvironment: Sendable {
     private func file(_ variable: String, _ name: String) throws(RegistryError) -> AWSConfigFile {
         guard let path: String = expanded(variables[variable] ?? "~/.aws/" + name),
             variables[variable] != nil || LocalFile.problem(path) == nil
-        else { return AWSConfigFile([]) }
-        return AWSConfigFile(try LocalFile.read(path) ?? [])
+        else { return AWSConfigFile("") }
+        return AWSConfigFile(try LocalFile.text(path)?.text ?? "")
     }
 
     private func expanded(_ path: String) -> String? {
@@ -70,10 +70,10 @@ package struct AWSEnvironment: Sendable {
     private func addIdentity(to profile: inout BucketProfile, _ settings: [String: String]) throws(RegistryError) {
         profile[.sessionToken] = nil
         if let path: String = variables["AWS_WEB_IDENTITY_TOKEN_FILE"] ?? settings["web_identity_token_file"] {
-            guard let token: [UInt8] = try LocalFile.read(expanded(path) ?? path) else {
+            guard let token = try LocalFile.text(expanded(path) ?? path) else {
                 throw RegistryError(.credentials, "the web identity token \(path) does not exist")
             }
-            profile[.identityToken] = TextFile(token).trimmedValue
+            profile[.identityToken] = token.trimmedValue
             profile[.role] = profile[.role] ?? settings["role_arn"]
             return
         }

@@ -70,10 +70,12 @@ final class SeedFinder: Sendable {
     static func seedNames(_ settings: AgentSettings.Cluster) -> (names: [String], problems: [SeedProblem]) {
         var names = settings.seeds.split(whereSeparator: { $0 == "," || $0 == " " }).map(String.init)
         guard !settings.seedsFile.isEmpty else { return (names, []) }
-        do throws(SystemError) {
+        do {
             let bytes = try File(path: settings.seedsFile, flags: O_RDONLY).contents(limit: maxSeedsFile)
-            names += TextFile(bytes).lines.flatMap(\.words).flatMap { $0.split(separator: ",") }.map(String.init)
+            names += try TextFile(bytes).lines.flatMap(\.words).flatMap { $0.split(separator: ",") }.map(String.init)
             return (names, [])
+        } catch let error as TextFile.EncodingError {
+            return (names, [SeedProblem(reason: .file, detail: "\(settings.seedsFile): \(error)")])
         } catch { return (names, [SeedProblem(reason: .file, detail: "\(error)")]) }
     }
 

@@ -40,8 +40,12 @@ package struct JoinBundle: Codable, Equatable, Sendable {
 
     /// Messages never quote the content, which has a key.
     package init(decoding bytes: [UInt8]) throws(PKIError) {
+        let file: TextFile
+        do { file = try TextFile(bytes) } catch {
+            throw PKIError(.invalidArgument, "not a complete join bundle: \(error)")
+        }
         guard bytes.count <= Self.maxBytes,
-            let bundle = try? JSONDecoder().decode(JoinBundle.self, from: Data(TextFile(bytes).bytes)),
+            let bundle = try? JSONDecoder().decode(JoinBundle.self, from: Data(file.text.utf8)),
             bundle.format == Self.currentFormat
         else {
             throw PKIError(.invalidArgument, "not a complete join bundle; create one with chunkctl cluster invite")

@@ -1,5 +1,5 @@
 import CTLS
-import PEMText
+import ChunkCore
 
 /// One X.509 certificate, parsed by libcrypto.
 ///
@@ -54,7 +54,8 @@ package final class Certificate: @unchecked Sendable {
 
     /// All certificates of a PEM text, in order; at most `limit`.
     static func all(pem: [UInt8], limit: Int) throws(IdentityError) -> [Certificate] {
-        try PEMText(pem).bytes.withUnsafeBufferPointer { (bytes) throws(IdentityError) in
+        if let problem = PEMFile(pem).problem { throw IdentityError(.malformedFile, problem) }
+        return try pem.withUnsafeBufferPointer { (bytes) throws(IdentityError) in
             // BIO_new_mem_buf(3) does not copy the text, so this closure reads it to its end.
             guard let text = BIO_new_mem_buf(bytes.baseAddress, Int32(clamping: bytes.count)) else {
                 throw IdentityError(.malformedFile, "no certificate")
@@ -132,10 +133,12 @@ package final class PrivateKey: @unchecked Sendable {
 
     /// Reads one unencrypted PEM key.
     package init(pem: [UInt8]) throws(IdentityError) {
-        let key = PEMText(pem).bytes.withUnsafeBytes {
+        let key = pem.withUnsafeBytes {
             ctls_private_key($0.bindMemory(to: CChar.self).baseAddress, Int32(clamping: $0.count))
         }
-        guard let key else { throw IdentityError(.malformedFile, "no unencrypted private key in PEM") }
+        guard let key else {
+            throw IdentityError(.malformedFile, PEMFile(pem).problem ?? "no unencrypted private key in PEM")
+        }
         pointer = key
     }
 

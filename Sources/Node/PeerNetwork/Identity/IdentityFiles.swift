@@ -102,8 +102,10 @@ package struct IdentityFiles: Sendable, Equatable {
     /// The names of a deny list. One line that is not a name makes the whole file invalid, since a typing error must
     /// not let a node in.
     static func names(_ text: [UInt8]) throws(IdentityError) -> Set<NodeName> {
+        let file: TextFile
+        do { file = try TextFile(text) } catch { throw IdentityError(.malformedFile, "\(error)") }
         var out: Set<NodeName> = []
-        for line in TextFile(text).lines {
+        for line in file.lines {
             guard line.words.count == 1, let name = NodeName(line.words[0]) else {
                 throw IdentityError(.malformedFile, "line \(line.number): expected one node name")
             }

@@ -74,7 +74,7 @@ struct CredentialStore: Sendable {
     /// Nil when this user may not read the file. The password that it had at the start is used then.
     private static func login(_ file: PasswordFile, _ key: String) throws(RegistryError) -> Login? {
         guard access(file.path, R_OK) == 0 || errno != EACCES else { return nil }
-        guard let password = try LocalFile.read(file.path) else {
+        guard let password = try LocalFile.text(file.path) else {
             throw RegistryError(
                 .credentials, "\(file.path), the password for \(key), is missing: see registries.\(key).passwordFile")
         }
@@ -90,16 +90,15 @@ struct CredentialStore: Sendable {
             if let found { return found }
             return try config.bareEntry
         }
-        guard let username = try LocalFile.read(directory + "/username"),
-            let password = try LocalFile.read(directory + "/password")
+        guard let username = try LocalFile.text(directory + "/username"),
+            let password = try LocalFile.text(directory + "/password")
         else { return nil }
-        return Self.login(TextFile(username).trimmedValue, passwordFile: password, at: directory + "/password")
+        return Self.login(username.trimmedValue, passwordFile: password, at: directory + "/password")
     }
 
     /// A password may begin or end with a space, so it is sent that way. If the registry refuses it, the message shows
     /// the place, which then names what an editor does not show.
-    private static func login(_ username: String, passwordFile bytes: [UInt8], at path: String) -> Login {
-        let file: TextFile = TextFile(bytes)
+    private static func login(_ username: String, passwordFile file: TextFile, at path: String) -> Login {
         let password: String = file.value
         var remark: String = ""
         if password.isEmpty {

@@ -32,9 +32,9 @@ struct DockerConfig: Decodable {
     }
 
     static func parse(_ bytes: [UInt8], from path: String) throws(RegistryError) -> DockerConfig {
-        let file: TextFile = TextFile(bytes)
+        let file = try LocalFile.text(bytes, from: path)
         do {
-            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(file.bytes))
+            var config = try JSONDecoder().decode(DockerConfig.self, from: Data(file.text.utf8))
             config.path = path
             return config
         } catch {
@@ -54,7 +54,7 @@ struct DockerConfig: Decodable {
         }
         // No token of JSON spans lines. This finds comments, bare words and strings that are broken or not closed.
         let tokens: Regex<Substring> = /(?:[-+.eE0-9{}\[\]:,\s]|"(?:[^"\\]|\\.)*+"|true|false|null)*+/
-        let lines: [ArraySlice<UInt8>] = file.bytes.split(separator: 10, omittingEmptySubsequences: false)
+        let lines = file.text.utf8.split(separator: 10, omittingEmptySubsequences: false)
         let wrong: Int? = lines.firstIndex { String(decoding: $0, as: UTF8.self).wholeMatch(of: tokens) == nil }
         return wrong.map { "invalid JSON in line \($0 + 1)" } ?? "invalid JSON; check its commas and brackets"
     }

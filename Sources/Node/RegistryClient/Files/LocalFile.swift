@@ -1,6 +1,7 @@
+import ChunkCore
+import Concurrency
 import Glibc
 import LinuxSystem
-import PEMText
 
 /// Small local files, and a thread for calls that block.
 package enum LocalFile {
@@ -28,6 +29,16 @@ package enum LocalFile {
         return bytes
     }
 
+    /// Like `read`, for a file that must be text.
+    package static func text(_ path: String) throws(RegistryError) -> TextFile? {
+        guard let bytes = try read(path) else { return nil }
+        return try text(bytes, from: path)
+    }
+
+    static func text(_ bytes: [UInt8], from path: String) throws(RegistryError) -> TextFile {
+        do { return try TextFile(bytes) } catch { throw RegistryError(.credentials, "\(path): \(error)") }
+    }
+
     /// Why this user cannot read a file. Nil if it can, or if there is no such file and it is not required.
     package static func problem(_ path: String, isRequired: Bool = false) -> String? {
         guard let code: Int32 = failure(path, R_OK) else {
@@ -41,12 +52,18 @@ package enum LocalFile {
 
     /// Like `problem`, for a file of CA certificates.
     static func problem(authorities path: String, isRequired: Bool = false) -> String? {
+        problem(pem: path, isRequired: isRequired, needsCertificate: true)
+    }
+
+    /// Like `problem`, for a PEM file.
+    static func problem(pem path: String, isRequired: Bool = false, needsCertificate: Bool = false) -> String? {
         if let problem: String = problem(path, isRequired: isRequired) { return problem }
         guard let bytes = try? File(path: path, flags: O_RDONLY | O_NONBLOCK).contents(limit: maxSize) else {
             return nil
         }
-        let pem = PEMText(bytes).bytes
-        return pem.firstRange(of: "CERTIFICATE-----".utf8) == nil ? "\(path) contains no PEM certificate" : nil
+        if let problem = PEMFile(bytes).problem { return "\(path): \(problem)" }
+        let isMissing = needsCertificate && bytes.firstRange(of: "CERTIFICATE-----".utf8) == nil
+        return isMissing ? "\(path) contains no PEM certificate" : nil
     }
 
     /// Why this user cannot read any file in a directory; nil if it can, or if there is no such directory.
@@ -88,12 +105,8 @@ package enum LocalFile {
 
 /// Runs a blocking call on a thread of its own. For rare calls, such as reading credentials or running a helper.
 package func onOwnThread<T: Sendable>(stackSize: Int = 512 << 10, _ body: @escaping @Sendable () -> T) async -> T {
-    await withCheckedContinuation { continuation in
-        do throws(SystemError) {
-            try Thread.start("credentials", stackSize: stackSize) { continuation.resume(returning: body()) }.detach()
-        } catch {
-            // No thread can be started. Blocking here once is better than failing.
-            continuation.resume(returning: body())
-        }
+    do { return try await OwnThread.run("credentials", stackSize: stackSize, body) } catch {
+        // No thread can be started. Blocking here once is better than failing.
+        return body()
     }
 }

@@ -13,8 +13,8 @@ extension RegistryConfiguration {
         if let file: String = entry?.caFile {
             found.append(LocalFile.problem(authorities: file, isRequired: true))
         } else {
-            let bundles: [String?] = [Environment.all["SSL_CERT_FILE"], ExtendedAuthorities.systemFile]
-            found += bundles.map { $0.flatMap { LocalFile.problem($0) } }
+            found.append(Environment.all["SSL_CERT_FILE"].flatMap { LocalFile.problem(pem: $0) })
+            found.append(LocalFile.problem(ExtendedAuthorities.systemFile))
         }
         for directory in directories(of: key) {
             if let closed: String = LocalFile.problem(directory: directory) {
@@ -26,7 +26,7 @@ extension RegistryConfiguration {
         }
         if case .given = credentials { return found.distinctProblems }
         let named: [String] = [entry?.clientCertificateFile, entry?.clientKeyFile].compactMap { $0 }
-        found += (named.isEmpty ? clientFiles : named).map { LocalFile.problem($0, isRequired: !named.isEmpty) }
+        found += (named.isEmpty ? clientFiles : named).map { LocalFile.problem(pem: $0, isRequired: !named.isEmpty) }
         return found.distinctProblems
     }
 

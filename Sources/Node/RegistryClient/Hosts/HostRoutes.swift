@@ -120,7 +120,7 @@ package final class HostRoutes: Sendable {
             }
             for path in host.clients.prefix(1).flatMap({ [$0.certificateFile, $0.keyFile] }) where !path.isEmpty {
                 watch(path)
-                loaded.problems += [LocalFile.problem(path, isRequired: true)].distinctProblems
+                loaded.problems += [LocalFile.problem(pem: path, isRequired: true)].distinctProblems
             }
             loaded.hosts.append(
                 Host(settings: host, authorities: certificates.isEmpty ? nil : ExtendedAuthorities(certificates)))

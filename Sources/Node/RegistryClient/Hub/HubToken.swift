@@ -11,7 +11,7 @@ struct HubToken: Equatable, Sendable, CustomStringConvertible {
 
     /// Nil for a blank text.
     init?(_ text: [UInt8], from location: String) throws(RegistryError) {
-        value = TextFile(text).trimmedValue
+        value = try LocalFile.text(text, from: location).trimmedValue
         description = "the token from \(location)"
         if value.isEmpty { return nil }
         guard value.utf8.count <= Self.maxLength, value.utf8.allSatisfy({ $0 > 32 && $0 < 127 }) else {
@@ -31,6 +31,8 @@ package final class HubTokenSource: Sendable {
 
     private let location: Location
     private let last: Mutex<(token: HubToken?, stamp: FileStamp?, time: ContinuousClock.Instant)?> = Mutex(nil)
+    /// Why the last read failed.
+    private let failure = Mutex<String?>(nil)
 
     package init(_ location: Location) { self.location = location }
 
@@ -49,7 +51,7 @@ package final class HubTokenSource: Sendable {
     /// Why the file gives no token; nil if it is only missing or blank, or has given one before.
     var problem: String? {
         guard case .file(let path, _) = location, last.withLock({ $0?.token }) == nil else { return nil }
-        return LocalFile.problem(path)
+        return LocalFile.problem(path) ?? failure.withLock { $0 }
     }
 
     /// Reads the file now, while the agent may still be root. At a reload, an equal source keeps what it has read.
@@ -76,7 +78,9 @@ package final class HubTokenSource: Sendable {
         case .file(let path, let isRequired):
             let stamp: FileStamp? = FileStamp(path: path)
             var token: HubToken? = last.withLock { $0?.token }
+            failure.withLock { $0 = nil }
             do throws(RegistryError) { token = try HubToken(try LocalFile.read(path) ?? [], from: path) } catch {
+                failure.withLock { $0 = error.message }
                 if token == nil, isRequired { throw error }
             }
             last.withLock { [token] in $0 = (token, stamp, .now) }

@@ -34,7 +34,7 @@ package final class Requester: Sendable {
     ) throws(RegistryError) -> RegistryCredential? {
         if let username = given.username, let password = given.password {
             return .password(
-                username: TextFile(Array(username.utf8)).trimmedValue, password: TextFile(Array(password.utf8)).value)
+                username: TextFile(text: username).trimmedValue, password: TextFile(text: password).value)
         }
         guard given.username == nil, given.password == nil else {
             throw RegistryError(.credentials, "the request's credentials need both a username and a password")

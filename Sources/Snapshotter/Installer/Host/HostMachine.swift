@@ -1,9 +1,9 @@
+internal import ChunkCore
 internal import Concurrency
 internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
-internal import PEMText
 
 /// The real node: it is read, and the steps of plans are performed on it.
 final class HostMachine: Machine {
@@ -415,8 +415,10 @@ final class HostMachine: Machine {
     private func trustIndexers() throws {
         let pod = NodeFiles(root: "")
         let whole: [UInt8]? = tolerating("the CAs of indexers are not updated") {
-            let own = try files.checkedRead("/etc/chunkd/indexers.pem").map { PEMText($0).bytes } ?? []
-            return try own + [Self.distrustedKeys, Self.indexerAuthority].flatMap { try pod.checkedRead($0) ?? [] }
+            let own = PEMFile(try files.checkedRead("/etc/chunkd/indexers.pem") ?? [])
+            if let problem = own.problem { log.sayOnce("/etc/chunkd/indexers.pem: \(problem)") }
+            let charts = try [Self.distrustedKeys, Self.indexerAuthority].map { try pod.checkedRead($0) ?? [] }
+            return own.bytes + charts.flatMap { PEMFile($0).bytes }
         }
         // A list without its unreadable part could lack distrusted keys, so the last one stays.
         let path: String = desired.paths.indexers

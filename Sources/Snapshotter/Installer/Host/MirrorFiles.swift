@@ -1,7 +1,7 @@
+internal import ChunkCore
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
-internal import PEMText
 
 /// What `chunkctl mirror install` adds to the node's own `hosts.toml` files:
 /// docs/internals/formats/mirror.md, "hosts.toml".
@@ -37,7 +37,7 @@ struct MirrorFiles {
                     "\(authority), caFile of a registry, is not in this container: containerd cannot pull from there")
                 continue
             }
-            try files.update(paths.authorities + authority, PEMText(bytes).bytes)
+            try files.update(paths.authorities + authority, PEMFile(bytes).bytes)
         }
     }
 

@@ -1,8 +1,8 @@
+internal import ChunkCore
 internal import Containerd
 internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
-internal import PEMText
 
 /// Copies what decides how containerd reaches registries to HOST_DIR/node, which the agent's container mounts read-only.
 struct SharedSettings {
@@ -65,19 +65,28 @@ struct SharedSettings {
                 "/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/ca-bundle.pem",
                 "/etc/ssl/cert.pem",
             ]
-        var texts = Array(bundles.lazy.compactMap { [files] in files.read($0) }.filter { !$0.isEmpty }.prefix(1))
+        var certificates: [[UInt8]] = []
+        func add(_ bytes: [UInt8]?, from path: String) {
+            let file = PEMFile(bytes ?? [])
+            if let problem = file.problem { log.sayOnce("the agent may lack a CA of \(path): \(problem)") }
+            certificates += file.certificates
+        }
+        for path in bundles {
+            guard let bytes = files.read(path), !bytes.isEmpty else { continue }
+            add(bytes, from: path)
+            break
+        }
         for directory in (given["SSL_CERT_DIR"] ?? "/etc/ssl/certs:/etc/pki/tls/certs").split(separator: ":") {
             // The links there lead to certificates that the bundle has.
             let local = files.local(String(directory))
             for name in files.names(String(directory))
             where FileMode(path: "\(local)/\(name)").map({ $0.mode & S_IFMT }) == S_IFREG {
-                texts.append(files.read("\(directory)/\(name)", limit: 1 << 20) ?? [])
+                add(files.read("\(directory)/\(name)", limit: 1 << 20), from: "\(directory)/\(name)")
             }
         }
-        texts.append(NodeFiles(root: "").read("/etc/ssl/certs/ca-certificates.crt") ?? [])
-        var seen: Set<ArraySlice<UInt8>> = []
-        let certificates = texts.flatMap { PEMText($0).certificates }.filter { seen.insert($0).inserted }
-        try share("ca-certificates.crt", certificates.joined())
+        add(NodeFiles(root: "").read("/etc/ssl/certs/ca-certificates.crt"), from: "chunkd's image")
+        var seen: Set<[UInt8]> = []
+        try share("ca-certificates.crt", certificates.filter { seen.insert($0).inserted }.joined())
     }
 
     private func shareProxy(_ variables: [String]) throws {

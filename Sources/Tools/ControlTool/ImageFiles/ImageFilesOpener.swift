@@ -74,9 +74,17 @@ package struct ImageFilesOpener: Sendable {
 
     /// The indexers' CAs. An unreadable file is only reported, since every image can be read without an index.
     static func authorities(in path: String) -> [UInt8] {
-        tolerating("cannot read the CAs of indexers, so none is trusted", mayBeMissing: true) {
+        let pem: [UInt8]? = tolerating("cannot read the CAs of indexers, so none is trusted", mayBeMissing: true) {
             try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)
-        } ?? []
+        }
+        return reportingProblem(of: pem ?? [], at: path)
+    }
+
+    static func reportingProblem(of pem: [UInt8], at path: String) -> [UInt8] {
+        if let problem = AttestationAuthorities(pem: pem).problem {
+            Console.note("chunkctl: no indexer is trusted: \(path): \(problem)")
+        }
+        return pem
     }
 
     private func modelOpener(

@@ -72,8 +72,6 @@ struct ImageIndexCommand: AsyncParsableCommand {
     @OptionGroup var registry: RegistryOptions
     @OptionGroup var common: CommonOptions
 
-    private static let maxFile = 1 << 20
-
     func validate() throws {
         if from != nil {
             guard cert == nil, key == nil, to == nil, reuse.isEmpty else {
@@ -123,9 +121,7 @@ struct ImageIndexCommand: AsyncParsableCommand {
     private func maker(
         _ client: RegistryClient, in place: some IndexStore, _ progress: ProgressLine
     ) throws -> IndexProducer {
-        let signer = try IndexMaker.Signer(
-            certificate: try File(path: cert ?? "", flags: O_RDONLY).contents(limit: Self.maxFile),
-            key: try File(path: key ?? "", flags: O_RDONLY).contents(limit: Self.maxFile))
+        let signer = try IndexMaker.Signer(certificateFile: cert ?? "", keyFile: key ?? "")
         let directory = tempDir ?? getenv("TMPDIR").map { String(cString: $0) } ?? "/var/tmp"
         let maker = IndexMaker(
             registry: client, signer: signer, work: try WorkQueue("index", threads: 1), directory: directory)

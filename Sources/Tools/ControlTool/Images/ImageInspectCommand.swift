@@ -57,7 +57,8 @@ struct ImageInspectCommand: AsyncParsableCommand {
     /// The certificates of the trusted authorities; nil when this machine has no such file.
     private func authorities() throws -> [UInt8]? {
         do throws(SystemError) {
-            return try File(path: indexers, flags: O_RDONLY).contents(limit: Self.maxAuthorities)
+            let pem = try File(path: indexers, flags: O_RDONLY).contents(limit: Self.maxAuthorities)
+            return ImageFilesOpener.reportingProblem(of: pem, at: indexers)
         } catch {
             guard error.errno == ENOENT else { throw error }
             return nil

@@ -1,3 +1,5 @@
+import ChunkCore
+
 /// Lines of fstab(5) that mount images again at each start of the system. Their type is `chunkd`, for which mount(8)
 /// runs mount.chunkd. This struct only edits text, and leaves other lines unchanged.
 ///
@@ -84,7 +86,7 @@ package struct Fstab: Equatable, Sendable {
 
     /// What a line mounts on `directory`; nil for a comment or a line about another directory.
     private static func owner(of line: [UInt8], _ directory: String) -> Owner? {
-        var content: ArraySlice<UInt8> = line.starts(with: [0xEF, 0xBB, 0xBF]) ? line.dropFirst(3) : line[...]
+        var content = line.droppingByteOrderMark
         if content.last == lineFeed { content.removeLast() }
         if content.last == 13 { content.removeLast() }
         let fields: [ArraySlice<UInt8>] = content.split { $0 == 32 || $0 == 9 }

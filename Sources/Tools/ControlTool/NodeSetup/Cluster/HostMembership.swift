@@ -1,7 +1,6 @@
 import ChunkCore
 import Glibc
 import LinuxSystem
-import PEMText
 import PKI
 import PeerNetwork
 import Settings
@@ -77,7 +76,7 @@ struct HostMembership: Sendable {
         try Self.makeDirectory(directory)
         let report: CertificateReport = try bundle.verify(in: directory)
         if let present = try EditedFile(caFile).read(limit: JoinBundle.maxBytes),
-            PEMText(present).bytes != PEMText(Array(bundle.ca.utf8)).bytes
+            try !hasSameCertificates(present, at: caFile, as: Array(bundle.ca.utf8))
         {
             throw ToolError(
                 "conflict", "this host belongs to a cluster with another CA",

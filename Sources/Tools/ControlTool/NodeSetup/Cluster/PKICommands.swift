@@ -1,7 +1,7 @@
 import ArgumentParser
 import ChunkCore
+import Concurrency
 import LinuxSystem
-import PEMText
 import PKI
 import PeerNetwork
 
@@ -123,7 +123,7 @@ struct PKIIssueCommand: AsyncParsableCommand {
                 Directory.resolved($0) == Directory.resolved(directory) ? nil : try EditedFile($0 + "/ca.crt")
             }
             if let copy, let present = try copy.read(limit: 1 << 20), !force,
-                PEMText(present).bytes != PEMText(bundle).bytes
+                try !hasSameCertificates(present, at: copy.path, as: bundle)
             {
                 throw ToolError("conflict", "\(copy.path) is not the certificate of this CA; --force replaces it")
             }
@@ -225,6 +225,13 @@ private func parseTrustDomain(_ text: String) throws -> TrustDomain {
     if let domain: TrustDomain = TrustDomain(text) { return domain }
     throw ToolError(
         "invalid_argument", "--trust-domain: expected 1 to 255 of a-z 0-9 . - _, found \(text)", exit: .usage)
+}
+
+/// Whether two PEM files have the same certificates, whatever their line ends are.
+func hasSameCertificates(_ bytes: [UInt8], at path: String, as other: [UInt8]) throws -> Bool {
+    let file = PEMFile(bytes)
+    if let problem = file.problem { throw ToolError("conflict", "\(path): \(problem)") }
+    return file.certificates == PEMFile(other).certificates
 }
 
 func validateDays(_ days: Int) throws {
