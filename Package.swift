@@ -523,7 +523,8 @@ let package = Package(
                 "Prefetching", "PullTestSupport", "RegistryClient", "Settings", "Telemetry", "TestSupport", logging,
             ]),
         tests("IndexerTests", ["Indexer"]),
-        tests("InstallerTests", ["ChunkCore", "Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
+        tests(
+            "InstallerTests", ["ChunkCore", "Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
         tests("IntegrityTests", ["ChunkCore", "Integrity"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(

@@ -128,12 +128,13 @@ final class NodeStatus: Sendable {
         return reply
     }
 
-    private func summarized(_ stat: StatReply, _ preheat: PreheatReport) -> StatReply {
+    private func summarized(_ stat: StatReply, _ preheat: PreheatReport, adding more: [HealthProblem] = []) -> StatReply
+    {
         var reply: StatReply = stat
         reply.traffic = traffic(stat)
         reply.downloads = images.downloads.all
         (reply.recentPulls, reply.registryOutages) = (metrics.pulls.all, metrics.reportedOutages)
-        reply.problems = stat.derivedProblems + problems(preheat)
+        reply.problems = stat.derivedProblems + more + problems(preheat)
         return reply
     }
 
