@@ -75,7 +75,8 @@ def check_modes() -> None:
     mirror = "chunkd.mirror.enabled=true,chunkd.mirror.registries=docker.io"
     for values in "mirrorOnly=true", "mirror.nodes.label=os,mirror.nodes.values={a}", "csi.enabled=true", "hub.service=true", mirror:
         expect(template(None, CHART, "--set", values, is_new=True).returncode == 0, f"{values} is refused")
-    for values, wanted in [("csi.enabled=true", ["true", "false", "true"]), ("containerd.defaultSnapshotter=true", ["false", "true", "false"])]:
+    cases = {"csi.enabled=true": ["true", "false", "true"], "containerd.defaultSnapshotter=true": ["false", "true", "false"]}
+    for values, wanted in cases.items():
         item = render(None, CHART, f"--set={mirror},{values}")["DaemonSet", "chunkd"]
         found = [variables(item, "gate")[name] for name in ("CONTAINERD_MIRROR", "CONTAINERD_DEFAULT", "CSI")]
         expect(found == wanted and item["spec"]["template"]["spec"]["hostNetwork"], f"the mirror with {values} gives {found}")

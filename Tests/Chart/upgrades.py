@@ -54,7 +54,8 @@ def check_reuse_is_refused(directory: str) -> None:
 def check_runtime_class(server: str) -> None:
     """The upgrade deletes the release's RuntimeClass, so it must wait until no pod needs that."""
     pod = {"initContainers": [{"env": [{"name": "CONTAINERD_REGISTER", "value": "true"}]}]}
-    APIServer.daemon_set = {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "chunkd"}, "spec": {"template": {"spec": pod}}}
+    APIServer.daemon_set = {"apiVersion": "apps/v1", "kind": "DaemonSet", "metadata": {"name": "chunkd"},
+                            "spec": {"template": {"spec": pod}}}
     APIServer.runtime_classes = [
         {"metadata": {"name": "lazy", "annotations": {"meta.helm.sh/release-name": "chunkd"}}}, {"metadata": {"name": "gpu"}}]
     for name, phase, is_refused in [("lazy", "Running", True), ("lazy", "Succeeded", False), ("gpu", "Running", False)]:
