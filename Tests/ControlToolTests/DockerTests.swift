@@ -45,7 +45,8 @@ import Testing
             }
             """
         let added = try #require(DaemonFile.adding(to: text, containerd: "/run/c.sock"))
-        #expect(try #require(DaemonFile.members(of: added)) == DaemonFile.members(of: expected))
+        let members = try #require(DaemonFile.members(of: added))
+        #expect(members == DaemonFile.members(of: expected))
         let removed = try #require(DaemonFile.removing(from: added, original: text, containerd: "/run/c.sock"))
         #expect(DaemonFile.members(of: removed) == DaemonFile.members(of: text))
     }

@@ -82,6 +82,11 @@ import Testing
         #expect(hosts.mirrors.map(\.address) == ["b.example", "a.example"])
     }
 
+    @Test func aFileInUTF16IsExplained() {
+        let error = #expect(throws: RegistryError.self) { try RegistryHosts(toml: [0xFF, 0xFE, 0x23, 0, 0x0A, 0]) }
+        #expect(error?.message.contains("UTF-16") == true)
+    }
+
     @Test("a mutated file is refused, or is written and read again without a change") func mutations() throws {
         var accepted: Int = 0
         try forEachMutation(of: Self.file, count: 10_000) { bytes in

@@ -1,9 +1,9 @@
 /// A pass over a TOML document before toml++ gets it. toml++ aborts the process on some malformed input, recurses
 /// without a limit, and forgets the order of tables, which decides the order of containerd's hosts.
 package struct TOMLSyntax {
-    /// The line is malformed, exceeds a limit, or has a date or a time, which no setting of containerd has.
+    /// A line is malformed, exceeds a limit, or has a date or a time, which no setting of containerd has. It quotes nothing.
     package struct Rejection: Error {
-        package let line: Int
+        package let description: String
     }
 
     /// Limit of nested arrays and inline tables.
@@ -24,8 +24,9 @@ package struct TOMLSyntax {
     private var dots: Int = 0
 
     package init(_ bytes: [UInt8]) throws(Rejection) {
-        let byteOrderMark: [UInt8] = [0xEF, 0xBB, 0xBF]
-        rest = bytes.dropFirst(bytes.starts(with: byteOrderMark) ? byteOrderMark.count : 0)
+        // toml++ would take a NUL for the end of the document.
+        guard !bytes.contains(0) else { throw Rejection(description: "\(TextFile.EncodingError.nul)") }
+        rest = bytes.droppingByteOrderMark
         while let first = rest.first.map({ Unicode.Scalar($0) }) {
             if first == "#" {
                 rest = rest.drop { $0 != 10 }
@@ -34,7 +35,7 @@ package struct TOMLSyntax {
             let start = rest.startIndex
             let isInHeader = !isValue && !closers.isEmpty
             guard take(first), let token = String(validating: bytes[start..<rest.startIndex], as: UTF8.self) else {
-                throw Rejection(line: bytes[..<start].count { $0 == 10 } + 1)
+                throw Rejection(description: "line \(bytes[..<start].count { $0 == 10 } + 1): malformed TOML")
             }
             text += token
             if isInHeader, !headers.isEmpty {
@@ -90,11 +91,10 @@ package struct TOMLSyntax {
         let delimiter = Array(repeating: quote, count: isMultiline ? 3 : 1)
         rest = rest.dropFirst(delimiter.count)
         while !rest.starts(with: delimiter) {
-            // toml++ would take a NUL for the end of the document.
-            guard let unit = rest.popFirst(), unit != 0, isMultiline || unit != 10 else { return false }
+            guard let unit = rest.popFirst(), isMultiline || unit != 10 else { return false }
             guard unit == UInt8(ascii: "\\"), quote == UInt8(ascii: "\"") else { continue }
             // toml++ asserts on some non-ASCII characters when it checks for whitespace.
-            guard let escaped = rest.popFirst(), (1..<128).contains(escaped) else { return false }
+            guard let escaped = rest.popFirst(), escaped < 128 else { return false }
         }
         // Up to two quotes before the delimiter belong to a multi-line string.
         rest = rest.dropFirst(isMultiline ? rest.prefix(5).prefix { $0 == quote }.count : 1)

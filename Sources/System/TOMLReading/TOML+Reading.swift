@@ -10,9 +10,7 @@ extension TOML {
             throw InstallError("a configuration of more than \(ContainerdConfig.maxBytes) bytes")
         }
         let syntax: TOMLSyntax
-        do { syntax = try TOMLSyntax(Array(text.utf8)) } catch {
-            throw InstallError("line \(error.line): malformed TOML")
-        }
+        do { syntax = try TOMLSyntax(Array(text.utf8)) } catch { throw InstallError(error.description) }
         do { self.init(try TOMLTable(string: syntax.text)) } catch {
             throw InstallError("line \((error as? TOMLParseError)?.source.begin.line ?? 0): malformed TOML")
         }

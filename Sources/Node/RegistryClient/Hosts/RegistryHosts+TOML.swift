@@ -15,7 +15,7 @@ extension RegistryHosts {
     package init(toml bytes: [UInt8]) throws(RegistryError) {
         guard bytes.count <= Self.maxBytes else { throw Self.invalid("larger than \(Self.maxBytes) bytes") }
         let outline: TOMLSyntax
-        do { outline = try TOMLSyntax(bytes) } catch { throw Self.invalid("line \(error.line): malformed TOML") }
+        do { outline = try TOMLSyntax(bytes) } catch { throw Self.invalid(error.description) }
         let root: TOMLTable = try Self.document(outline.text)
         var addresses: [String] = []
         for header in outline.headers {

@@ -1,3 +1,4 @@
+import ChunkCore
 import FoundationEssentials
 import RegistryClient
 
@@ -54,7 +55,7 @@ package enum DaemonFile {
 
     /// Nil unless `text` is a JSON object without repeated keys. Like dockerd, it takes an empty text for an empty object.
     package static func members(of text: String) -> Members? {
-        let bytes = Array(text.utf8.dropFirst(text.unicodeScalars.first == "\u{FEFF}" ? 3 : 0))
+        let bytes = Array(text.utf8.droppingByteOrderMark)
         if bytes.allSatisfy(" \t\r\n".utf8.contains) { return [:] }
         guard bytes.count <= maxBytes, !bytes.contains(0), let file = try? OCIJSON.decode(Members.self, from: bytes),
             let encoded = try? OCIJSON.encode(file)
