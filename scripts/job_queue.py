@@ -126,7 +126,8 @@ class Queue:
         command = (self.preamble if isolate else "") + job.command
         limit = 300 + 4 * job.seconds
         path = self.logs / f"{job.name}.log"
-        environment = {**os.environ, "CHUNKD_CLUSTER_DIR": f"/var/tmp/chunkd-{os.getpid()}-{job.name}"}
+        # Registries, containerd and their clients spend less CPU on garbage collection.
+        environment = {"GOGC": "400", **os.environ, "CHUNKD_CLUSTER_DIR": f"/var/tmp/chunkd-{os.getpid()}-{job.name}"}
         self.records.forget(job.name)
         start = time.monotonic()
         with path.open("wb") as log:

@@ -118,8 +118,7 @@ TEST = [
     *swift("kernel", 170, "^KernelTests[.]", skip=EXCLUSIVE, shards=2, needs=FANOTIFY, waits=True),
     *swift("kernel-exclusive", 90, EXCLUSIVE, needs=FANOTIFY, alone=True),
     *swift("engine-fuse", 40, ENGINE_SAMPLE, needs=FANOTIFY, engine="fuse"),
-    # kubectl, Helm and the control plane spend less CPU on garbage collection.
-    Job("kubernetes", 600, "GOGC=300 cluster/kubernetes/test core", FANOTIFY),
+    Job("kubernetes", 600, "cluster/kubernetes/test core", FANOTIFY),
     *(Job(f"models-{index}", 200, f"{without_slow('models')} --shard {index}/2", FANOTIFY) for index in (1, 2)),
     Job("hub-histories", 60, f"{PYTEST}/hub_histories", FANOTIFY),
     Job("chaos", 130, "Tests/Chaos/run --seconds 60 --longest 2", ROOT),

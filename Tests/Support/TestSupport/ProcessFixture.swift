@@ -99,6 +99,8 @@ package final class ProcessFixture: Sendable {
         merged["CHUNKD_ENGINE"] = EngineChoice.current
         // chunkgate chooses its engine as it does under systemd.
         merged["CHUNKGATE_DESCRIPTOR_STORE"] = "1"
+        // Registries, containerd and their clients spend less CPU on garbage collection.
+        merged["GOGC"] = "400"
         merged.merge(environment) { $1 }
         let command = ["env", "-C", directory] + command
         var arguments: [UnsafeMutablePointer<CChar>?] = command.map { strdup($0) } + [nil]
