@@ -51,7 +51,9 @@ enum ContainerdSwitch {
         if desired.isDefault, !desired.isLeaving { draft.write(draft.paths.mayRestart, "") }
         guard draft.isLive else { return prepare(&draft) }
         if Recovery.resolveTrial(&draft) { return }
-        if desired.isDefault || !draft.hasContainers, removeMarkedLines(&draft) { return draft.add(.planAgain) }
+        if desired.isDefault || !draft.hasContainers, NodeMigrations.removeMarkedLines(&draft) {
+            return draft.add(.planAgain)
+        }
         if desired.isDefault, draft.runtime.health == .up { draft.add(.shareSettings) }
         if draft.runtime.settings?.isDefault == true { draft.add(.labelNamespace, .keepOnOverlayfs) }
         if desired.isLeaving { return try giveBack(&draft) }
