@@ -147,6 +147,7 @@ final class ScriptedAgent: ControlService {
         stat.sources = [SourceStat(source: "registry/r.example", chunks: 7, bytes: 2 << 20, errors: 0)]
         stat.images = [image]
         stat.integrity.integrityGap = gap
+        (stat.problems, stat.traffic) = (stat.derivedProblems, stat.derivedTraffic)
         return stat
     }
 

@@ -64,7 +64,7 @@ import Testing
         stat.recentPulls = [pull]
         stat.sources = [SourceStat(source: "peer", chunks: 1, bytes: 1 << 20, errors: 0)]
         stat.traffic = stat.derivedTraffic
-        stat.traffic?.registryBytes = 2048
+        stat.traffic.registryBytes = 2048
         stat.scrub = ScrubStat(isRunning: false, checkedBytes: 0, damagedChunks: 0, repairedChunks: 0)
         let text: String = StatText.text(stat)
         let lines: [String] = words(text)

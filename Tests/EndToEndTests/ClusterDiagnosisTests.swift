@@ -70,7 +70,7 @@ extension EndToEnd {
 }
 
 extension Cluster {
-    fileprivate func problems(_ node: Int) throws -> [ClusterProblem] { try #require(try peers(node).problems) }
+    fileprivate func problems(_ node: Int) throws -> [ClusterProblem] { try peers(node).problems }
 
     /// The doctor's checks of the cluster. The others depend on the machine.
     fileprivate func checks(_ node: Int) throws -> [DoctorCheck] {

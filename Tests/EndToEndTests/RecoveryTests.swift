@@ -131,7 +131,7 @@ extension EndToEnd {
             let directories: [String] = try Directory.names(snapshots)
             try restart(damaging: "snapshot")
             try expectDoctor(.fail)
-            #expect(try cluster.stat(1).problems?.contains { $0.code == "snapshots_damaged" } == true)
+            #expect(try cluster.stat(1).problems.contains { $0.code == "snapshots_damaged" })
             try await node.write(first)
             try await node.read(first)
             await #expect(throws: (any Error).self) {

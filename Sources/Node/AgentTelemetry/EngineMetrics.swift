@@ -19,7 +19,6 @@ final class EngineMetrics: Sendable {
 
     func mirror(_ counters: [GateProtocol.Counter: UInt64]) {
         let engine = EngineName(counters: counters)
-        // An older chunkgate has no kernel test.
         let defect = KernelDefect(rawValue: counters[.kernelDefect] ?? KernelDefect.untested.rawValue)
         let series: Gauge = info[engine.rawValue, defect?.code ?? "none", defect?.fixedIn ?? ""]
         current.withLock { current in

@@ -9,7 +9,6 @@ package struct InstallerStatus: Equatable, Sendable {
     package let reason: String
     /// The reason, with details that stay on the node.
     package let message: String
-    /// 0 for the installer of an earlier release.
     package let toleratedErrors: UInt64
 
     /// `text` is nil until the installer's first run has ended.

@@ -52,7 +52,6 @@ package struct ZoneTraffic: Codable, Equatable, Sendable {
 /// What the nodes of one zone have received since they started, as it crossed the network.
 package struct ZoneBytes: Codable, Equatable, Sendable {
     package var zone: String
-    /// Nodes of older releases are left out.
     package var nodeCount: Int
     /// What they would have downloaded from registries without chunkd: the size of each layer that was new to a node.
     package var plainPullBytes: UInt64 = 0
@@ -89,7 +88,7 @@ package struct ClusterNodeStat: Codable, Equatable, Sendable {
     package var zone: String
     package var version: String
     package var uptimeSeconds: UInt64 = 0
-    /// These three are as in the node's `stat`. They are nil without chunkgate, and for older releases.
+    /// These three are as in the node's `stat`. They are nil without chunkgate.
     package var engine: String?
     package var kernelDefect: String?
     package var kernelFix: String?
@@ -205,8 +204,8 @@ package struct ClusterReply: Codable, Equatable, Sendable {
     package var nodes: [ClusterNodeStat] = []
     package var unanswered: [UnansweredNode] = []
     package var zoneTraffic: [ZoneTraffic] = []
-    /// Sorted by name. Nil from an older release.
-    package var zones: [ZoneBytes]?
+    /// Sorted by name.
+    package var zones: [ZoneBytes] = []
     /// The last 30 minutes, oldest first and without gaps. The last interval is still running.
     package var history: [TrafficSample] = []
     package var images: [ClusterImage] = []

@@ -9,16 +9,16 @@ package struct PeerSummary: Codable, Equatable, Sendable {
     /// `ip:port`.
     package var address: String
     package var version: String
-    /// The commit that its chunkd was built from; nil if unknown, as for releases before 0.2.0.
+    /// The commit that its chunkd was built from; nil if unknown.
     package var commit: String?
     /// Duration of a small request; nil before the first.
     package var roundTripSeconds: Double?
     /// Image bytes that we received from it and sent to it, since chunkd started.
     package var receivedBytes: UInt64 = 0
     package var sentBytes: UInt64 = 0
-    /// The chunks among those bytes, without whole blobs and metadata. Older agents omit them.
-    package var receivedChunkBytes: UInt64?
-    package var sentChunkBytes: UInt64?
+    /// The chunks among those bytes, without whole blobs and metadata.
+    package var receivedChunkBytes: UInt64 = 0
+    package var sentChunkBytes: UInt64 = 0
     package var requests: UInt64 = 0
     package var failures: UInt64 = 0
     /// Estimated bytes per second while it sends.
@@ -85,8 +85,8 @@ package struct PeersReply: Codable, Equatable, Sendable {
     /// When this node's certificate expires, in seconds since 1970.
     package var certificateExpiresUnixSeconds: Int64?
     package var peers: [PeerSummary]
-    /// This node's problems, then those of others: up to eight per reason and a count of the rest. Older agents omit it.
-    package var problems: [ClusterProblem]?
+    /// This node's problems, then those of others: up to eight per reason and a count of the rest.
+    package var problems: [ClusterProblem] = []
 
     package init(
         enabled: Bool, node: String = "", trustDomain: String = "", certificateExpires: Int64? = nil,

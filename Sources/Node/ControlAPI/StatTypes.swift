@@ -50,8 +50,8 @@ package struct ReasonCount: Codable, Equatable, Sendable {
 
 /// The reads as the gate saw them since it started.
 package struct ReadStat: Codable, Equatable, Sendable {
-    /// The engine: `fanotify`, `fuse`, `loop` or `tree`. Empty without chunkgate; nil in 0.1.0 without chunksnap.
-    package var engine: String? = ""
+    /// The engine: `fanotify`, `fuse`, `loop` or `tree`. Empty without chunkgate.
+    package var engine: String = ""
     /// `short_reads`, `failed_reads`, `untested` or `skipped_events`; nil if chunkgate found no defect in the kernel.
     package var kernelDefect: String?
     /// Kernels that fix that defect.
@@ -158,9 +158,9 @@ package struct StatReply: Codable, Equatable, Sendable {
     package var mirror: MirrorStat?
     /// Nil when `scrub.enabled` is false.
     package var scrub: ScrubStat?
-    /// Empty if the node is healthy. This and `traffic` are nil in the reply of an older chunkd.
-    package var problems: [HealthProblem]?
-    package var traffic: TrafficStat?
+    /// Empty if the node is healthy.
+    package var problems: [HealthProblem] = []
+    package var traffic: TrafficStat = TrafficStat()
     /// Nil if none is running.
     package var downloads: [DownloadStatus]?
     /// The last 64 pulls, the newest first. Nil if there was none.

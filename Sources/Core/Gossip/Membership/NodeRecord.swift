@@ -20,7 +20,7 @@ package final class NodeRecord: Sendable {
     package let zone: String
     /// The program's version.
     package let version: String
-    /// The commit that the program was built from. Empty if unknown, as in releases before 0.2.0.
+    /// The commit that the program was built from. Empty if unknown.
     package let commit: String
     /// The node's `cluster.retain` budget. Zero if it is no holder, as in releases without retention.
     package let retainBytes: UInt64

@@ -27,14 +27,10 @@ extension NodeReport {
             out.integer(entry.totalBytes)
         }
         var tail = ByteWriter()
-        if !summary.engine.isEmpty || summary.wire != nil {
-            for text in [summary.engine, summary.kernelDefect] { tail.text(text) }
-        }
-        if let wire = summary.wire {
-            for bytes in [wire.plainPulls, wire.peers, wire.otherZones] { tail.integer(bytes) }
-            tail.text(summary.installerReason)
-        }
-        let budget: Budget? = summary.wire == nil ? nil : summary.budget
+        for text in [summary.engine, summary.kernelDefect] { tail.text(text) }
+        for bytes in [summary.wire.plainPulls, summary.wire.peers, summary.wire.otherZones] { tail.integer(bytes) }
+        tail.text(summary.installerReason)
+        let budget = summary.budget
         if let budget { for bytes in [budget.bytes, budget.usedBytes] { tail.integer(bytes) } }
         var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count
         var fitting: ArraySlice<[UInt8]> = []
@@ -94,12 +90,10 @@ extension NodeReport {
             image.references = try input.list(Self.maxReferences) { try $0.text() }
             return image
         }
-        // The reports of older releases end here.
-        guard let engine = try? input.text(), let defect = try? input.text() else { return }
+        let (engine, defect) = try (input.text(), input.text())
         if !engine.isEmpty { (summary.engine, summary.kernelDefect) = (engine, defect) }
-        summary.wire = try? Wire(plainPulls: input.number(), peers: input.number(), otherZones: input.number())
-        guard summary.wire != nil, let installerReason = try? input.text() else { return }
-        summary.installerReason = installerReason
+        summary.wire = try Wire(plainPulls: input.number(), peers: input.number(), otherZones: input.number())
+        summary.installerReason = try input.text()
         guard let budget = try? Budget(bytes: input.number(), usedBytes: input.number()),
             let retentions: [Retention?] = try? images.map({ _ in try input.retention() })
         else { return }

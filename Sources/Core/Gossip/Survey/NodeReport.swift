@@ -76,11 +76,10 @@ package struct NodeReport: Equatable, Sendable {
         package var engine: String = ""
         /// The code of a `KernelDefect`, or empty.
         package var kernelDefect: String = ""
-        /// Nil for an older release.
-        package var wire: Wire?
-        /// Why the chart's installer is not done, or empty. It is sent only with `wire`.
+        package var wire: Wire = Wire(plainPulls: 0, peers: 0, otherZones: 0)
+        /// Why the chart's installer is not done, or empty.
         package var installerReason: String = ""
-        /// Nil unless the node knows of a holder. It is sent only with `wire`.
+        /// Nil unless the node knows of a holder.
         package var budget: Budget?
 
         package var isHolder: Bool { budget?.bytes ?? 0 > 0 }

@@ -12,7 +12,7 @@ enum ClusterDoctor {
         var checks: [DoctorCheck] = [DoctorCheck(name: "certificate", status: .ok, found: "valid, for \(reply.node)")]
         if let denied { checks.append(DoctorCheck(name: "deny list", status: .ok, found: "loaded, names: \(denied)")) }
         checks.append(DoctorCheck(name: "peers", status: .ok, found: summary(reply.peers)))
-        let problems: [ClusterProblem] = reply.problems ?? []
+        let problems: [ClusterProblem] = reply.problems
         var seen: Set<String> = []
         // The first problem of a check is its worst.
         for first in problems where seen.insert(first.check).inserted {

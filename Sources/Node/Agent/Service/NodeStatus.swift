@@ -186,8 +186,7 @@ final class NodeStatus: Sendable {
         reply.reads.oldestBlockedSeconds = Double(value(.oldestBlockedMilliseconds)) / 1000
         reply.integrity.selfEvents = value(.selfEvents)
         reply.integrity.integrityGaps = value(.integrityGaps)
-        // An older chunkgate does not send the number of tainted images. Then the value from the start of its
-        // connection stays.
+        // Without the gate's counters, the value from the start of its connection stays.
         if let tainted = counters[.taintedImages] { reply.integrity.integrityGap = tainted > 0 }
         reply.integrity.mismatches = max(reply.integrity.mismatches, value(.fillMismatches))
         reply.integrity.verifyFailures = value(.verifyFailures)

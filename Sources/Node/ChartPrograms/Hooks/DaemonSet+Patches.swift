@@ -67,9 +67,8 @@ extension DaemonSet {
 
     /// A JSON patch after which the hooks own no field, so that server-side apply changes them without a conflict.
     var disowningPatch: String? {
-        // Release 0.3.0 named no manager.
         let operations = (metadata.managedFields ?? []).enumerated().reversed().compactMap { index, entry -> String? in
-            guard let manager = entry.manager, [Self.fieldManager, "unknown"].contains(manager) else { return nil }
+            guard let manager = entry.manager, manager == Self.fieldManager else { return nil }
             let path = "/metadata/managedFields/\(index)"
             return #"{"op":"test","path":"\#(path)/manager","value":"\#(manager)"},{"op":"remove","path":"\#(path)"}"#
         }

@@ -71,7 +71,7 @@ final class NodeReporter: Sendable {
     func report(_ status: LocalStatus, isForPeers: Bool) -> NodeReport {
         let shared: [Digest: ImageIdentity] = status.mirrored ?? cluster?.images.identities ?? [:]
         var report = NodeReport(status, shared: shared, isForPeers: isForPeers)
-        record(status.stat.traffic ?? TrafficStat())
+        record(status.stat.traffic)
         report.history = history.withLock { $0.intervals }
         let counters: ClusterMetrics? = cluster?.view.clusterMetrics
         report.summary.wire = NodeReport.Wire(
@@ -104,18 +104,18 @@ extension NodeReport {
         self.init()
         let stat: StatReply = status.stat
         summary.uptimeSeconds = UInt64(stat.uptimeSeconds)
-        summary.downloads = Downloads(stat.traffic ?? TrafficStat())
-        summary.neverNeededBytes = stat.traffic?.neverNeededBytes ?? 0
+        summary.downloads = Downloads(stat.traffic)
+        summary.neverNeededBytes = stat.traffic.neverNeededBytes
         summary.blockedReaders = stat.reads.blockedReaders
         summary.failedReads = stat.reads.denied
         summary.fetchErrors = stat.sources.reduce(stat.mirror?.failures ?? 0) { $0 + $1.errors }
         summary.cacheBytes = stat.cacheBytes + (stat.mirror?.cacheBytes ?? 0)
         summary.freeBytes = status.freeBytes
-        (summary.engine, summary.kernelDefect) = (stat.reads.engine ?? "", stat.reads.kernelDefect ?? "")
+        (summary.engine, summary.kernelDefect) = (stat.reads.engine, stat.reads.kernelDefect ?? "")
         summary.installerReason = status.installerReason
         summary.budget = status.budget.map { Budget(bytes: $0.budgetBytes, usedBytes: $0.usedBytes) }
         summary.imageCount = UInt64(stat.images.count)
-        summary.problems = Set((stat.problems ?? []).map(\.code)).sorted()
+        summary.problems = Set(stat.problems.map(\.code)).sorted()
 
         func id(_ manifest: Digest) -> WireID? { shared[manifest]?.id ?? (isForPeers ? nil : WireID(manifest)) }
         preheat = status.preheat.map { entry in

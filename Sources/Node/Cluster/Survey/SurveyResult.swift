@@ -48,8 +48,7 @@ struct SurveyResult: Sendable {
         }
         let zones: [ZoneTraffic] = tally.zones.map { ZoneTraffic(from: $0.key.from, to: $0.key.to, bytes: $0.value) }
         reply.zoneTraffic = zones.sorted { ($0.from, $0.to) < ($1.from, $1.to) }
-        let measured: [ClusterTally.Node] = tally.nodes.filter { $0.summary.wire != nil }
-        reply.zones = Dictionary(grouping: measured, by: \.zone).map(Self.zone).sorted { $0.zone < $1.zone }
+        reply.zones = Dictionary(grouping: tally.nodes, by: \.zone).map(Self.zone).sorted { $0.zone < $1.zone }
         reply.history = tally.window.map { interval in
             let bytes: Downloads = tally.history[interval] ?? Downloads()
             var sample: TrafficSample = TrafficSample(unixSeconds: interval * TrafficHistory.intervalSeconds)
@@ -68,7 +67,7 @@ struct SurveyResult: Sendable {
     private static func zone(_ name: String, _ nodes: [ClusterTally.Node]) -> ZoneBytes {
         var zone = ZoneBytes(zone: name, nodeCount: nodes.count)
         for summary in nodes.map(\.summary) {
-            guard let wire: NodeReport.Wire = summary.wire else { continue }
+            let wire = summary.wire
             zone.plainPullBytes &+= wire.plainPulls
             zone.originBytes &+= summary.downloads.registry &+ summary.downloads.stores
             zone.sameZoneBytes &+= wire.peers - wire.otherZones

@@ -34,7 +34,7 @@ enum ClusterText {
             Table.render(header: header, rows: rows, right: Set(3...8)),
         ]
         if let table = installers(reply) { parts.append(table) }
-        if let table = zones(reply.zones ?? []) { parts.append(table) }
+        if let table = zones(reply.zones) { parts.append(table) }
         if let table = engines(reply.nodes) { parts.append(table) }
         if !unhealthy.isEmpty {
             parts.append("For details, run chunkctl stat and chunkctl doctor on the affected node.")

@@ -50,7 +50,7 @@ enum PeersText {
                 "NODE", "STATE", "ZONE", "ADDRESS", "VERSION", "RTT", "RECEIVED", "SENT", "SCORE", "COMMIT", "NOTE",
             ],
             rows: rows, right: [5, 6, 7, 8])
-        return ([table] + paragraphs(reply.problems ?? [])).joined(separator: "\n\n")
+        return ([table] + paragraphs(reply.problems)).joined(separator: "\n\n")
     }
 
     /// One paragraph for the problems that have the same fix.

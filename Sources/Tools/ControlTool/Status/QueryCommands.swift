@@ -75,10 +75,10 @@ enum StatText {
     }
 
     private static func lead(_ stat: StatReply) -> [(String, String)] {
-        let problems: [(String, String)] = (stat.problems ?? stat.derivedProblems).map { ("problem", $0.message) }
+        let problems: [(String, String)] = stat.problems.map { ("problem", $0.message) }
         let health: String = (problems.isEmpty ? "healthy" : "UNHEALTHY") + caveat(stat.registryOutages)
         return [("health", health)] + problems + outages(stat.registryOutages)
-            + savings(stat.traffic ?? stat.derivedTraffic)
+            + savings(stat.traffic)
     }
 
     /// What follows the verdict on health.
@@ -117,7 +117,7 @@ enum StatText {
 
     /// `sources` lacks metadata and the mirror's downloads. They get rows of their own, so that the table adds up.
     private static func sources(_ stat: StatReply) -> String? {
-        let traffic: TrafficStat = stat.traffic ?? stat.derivedTraffic
+        let traffic: TrafficStat = stat.traffic
         guard !stat.sources.isEmpty || traffic.downloadedBytes > 0 else { return nil }
         var rows: [[String]] = stat.sources.map { source in
             [
@@ -181,7 +181,7 @@ enum StatText {
         let blocked =
             reads.blockedReaders == 0
             ? "none" : "\(reads.blockedReaders), oldest \(Table.seconds(reads.oldestBlockedSeconds))"
-        let engine = Wording.engine(reads.engine ?? "fanotify")
+        let engine = Wording.engine(reads.engine)
         let absence = stat.mirrorOnly == true ? "none (mirror only)" : "DISCONNECTED"
         let gate = stat.gateConnected ? "connected, engine \(engine)" : absence
         let harm = stat.integrity

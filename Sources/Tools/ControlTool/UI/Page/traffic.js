@@ -206,7 +206,7 @@ export function showZones(cluster) {
   const listed = all.slice(0, 100);
   render(find("#zones"),
     flowChart(flowsOf(cluster, name), (zone) => cluster.nodes.filter((node) => name(node.zone) === zone).length),
-    wireTable(cluster.zones ?? []),
+    wireTable(cluster.zones),
     details(`${bytes(crossing)} of peer traffic crossed zones, before compression`,
       listed.map((flow) => [`${flow.from} → ${flow.to}`, bytes(flow.bytes)]),
       all.length > listed.length && note(`and ${count(all.length - listed.length, "smaller flow")}`)));
