@@ -4,7 +4,7 @@ import Synchronization
 
 extension ScriptedHost {
     func endPull(of manifest: Digest) async {}
-    func reaches(_ process: Int32) async -> Bool { false }
+    func canRemoveRecords(of process: Int32) async -> Bool { false }
     func removeRecord(_ name: String, from caller: ContainerdCaller) async throws(SnapshotError) {}
 
     func take(_ layer: LayerTarget) async throws(SnapshotError) -> TakenLayer {

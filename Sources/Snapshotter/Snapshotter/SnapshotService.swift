@@ -84,7 +84,7 @@ package struct SnapshotService: Sendable {
     ) async throws -> [SnapshotMount] {
         let wanted = SnapshotRecord(
             name: key, parent: parent.isEmpty ? nil : parent, kind: kind, created: now(), labels: labels)
-        try pending.requireAbsent(parent)
+        try pending.requireNotPending(parent)
         let (record, ancestors) = try await ledger.add(wanted)
         counters.noteContainers()
         do { return try await firstMounts(of: record, ancestors) } catch {
@@ -188,7 +188,7 @@ package struct SnapshotService: Sendable {
 
     /// Bytes and inodes of a snapshot alone, without its ancestors. A native image is counted for its first layer.
     package func usage(_ key: String) async throws -> SnapshotRecord.Usage {
-        try pending.requireAbsent(key)
+        try pending.requireNotPending(key)
         let record = try await ledger.record(key)
         if let image = record.nativeImage { return record.parent == nil ? try await host.usage(of: image) : .init() }
         if record.isLayer {

@@ -33,10 +33,13 @@ import Telemetry
 ///
 /// **Invariants.**
 /// - A miss that has reached the scheduler is answered with a written chunk, or with `fail` at the latest at the
-///   scheduler's deadline. A parked miss has no deadline here; the gate has its own for every reader.
+///   scheduler's deadline. During an outage, that `fail` only makes the gate report the miss again. A parked miss has no
+///   deadline here; the gate has its own for every reader.
 /// - Handles and residency are valid for one connection to the gate. When that ends, all misses and downloads are
-///   dropped, and late inputs for it are ignored. The gate sends its misses again on the next connection.
-/// - Every task that waits for a query, a job or a repair is resumed, also when the engine stops.
+///   dropped. Its late events are ignored, and the scheduler no longer knows its late results. The gate sends its misses
+///   again on the next connection.
+/// - Every task that waits for a query, a job or a repair is resumed, also when the engine stops. The queue delivers
+///   nothing after `stop`, and answers later queries itself.
 package final class FetchEngine {
     package struct Settings: Sendable {
         package var limits: FetchLimits = FetchLimits()
@@ -79,9 +82,10 @@ package final class FetchEngine {
     private var ranges: RangeRunner
     /// Times each miss, for metrics, logs and spans.
     private var misses: MissTracker
-    /// Background jobs, such as hydration, prefetches and the replay of access traces.
+    /// Background jobs: hydration, which downloads the rest of a mounted image; prefetches; and the replay of access
+    /// traces, which list the chunks that an earlier run has read.
     private(set) var bulk: BulkJobs
-    /// Copies of resident chunks, with which the gate syncs or deduplicates. The scheduler does not see them.
+    /// Copy requests that only make the gate flush to disk, or store equal chunks once. The scheduler does not see them.
     private var copies = ResidentCopies()
     private var repairs = Repairs()
     /// The access traces that are being recorded.
@@ -242,7 +246,7 @@ package final class FetchEngine {
             case .sharing(let completion): completion()
             }
         case .residencyBits(let handle, _, let bits):
-            // The gate could not sync the blob's data, and only these chunks are left.
+            // The gate could not flush the blob's data to disk, and only these chunks are still resident.
             guard let id = blobTable.id(ofHandle: handle) else { return }
             blobTable[id].residency = bits
             offerToPeers(id)
@@ -352,7 +356,7 @@ package final class FetchEngine {
     private func fetch(_ plan: RangePlan) {
         func reject(_ failure: FetchFailure) { perform(.rangeEnded(id: plan.id, delivered: 0, failure: failure)) }
 
-        // Retention copies only from peers. Its chunks keep the registry as a source, since a reader may join them.
+        // Jobs that store images for other nodes use only peers. The registry stays a source, for a local reader's sake.
         if bulk.forbids(plan, scheduler) { return reject(.local) }
         let blob = blobTable[plan.blob]
         guard let gate, let handle = blob.handle, let description = blob.description(at: plan.source) else {
@@ -364,7 +368,7 @@ package final class FetchEngine {
             plan: plan, blob: blob.key, description: description, reference: reference, trace: trace)
         guard let source = sources[plan.source], ranges.start(request, from: source, to: gate, handle: handle, now: now)
         else {
-            // A peer's `absent` may use up no attempt, so the same peer would be chosen without end.
+            // `local` blames this node, and counts as an attempt. A peer's `absent` may not count, and would loop.
             return reject(plan.source.peer == nil ? .absent : .local)
         }
     }
@@ -523,6 +527,7 @@ package final class FetchEngine {
                     "otherRepository": "\(other.description.reference.name)",
                 ])
         }
+        // A variant is another compressed form of the same blob.
         let newVariants = blobTable.changeImages(of: id) { sources.add(description, isMounted: isMounted, to: &$0) }
         originUpdates.noteNewVariants(newVariants)
         if scheduler.isRegistered(id), !blobTable[id].knownDescriptions.isEmpty {
@@ -625,7 +630,7 @@ package final class FetchEngine {
             misses.follow(ChunkKey(id, chunk), of: blobTable[id], within: trace)
         case .repair(let key, let chunks, let completion): repair(chunks, of: key, completion)
         case .share(let chunk, let key, let locations, let completion):
-            // The gate stores a resident chunk together with its first resident copy.
+            // Deduplication: the gate stores a resident chunk together with its first resident copy.
             let target = blobTable.address(ofResident: chunk, in: key)
             let source = locations.compactMap { blobTable.address(ofResident: $0.chunk, in: $0.blob) }.first
             let isSent = copies.send(to: target, from: source, for: .sharing(completion: completion), over: gate)

@@ -14,7 +14,7 @@ import Prefetching
 /// Keeps the agent's picture of the node's images in step with chunkgate, which owns their data and mounts.
 ///
 /// Images and their readers outlive the agent, and the gate's blob handles are valid for one connection only. So each
-/// connection starts with an empty `ImageTable`, and rebuilds it in three stages:
+/// connection clears `ImageTable`, and rebuilds it in three stages:
 ///
 /// 1. **List** (`noteGateUp`). The gate's images enter the table as `listed`, and the catalogue is corrected to match.
 ///    The node then counts as synchronized, and commands may run.
@@ -25,18 +25,19 @@ import Prefetching
 ///    an error instead of waiting, and `retryRefused` tries again.
 /// 3. **Share** (`shareAll`). The images are announced to peers. Pulls wait for this stage, for a limited time.
 ///
-/// Blocked readers come first: their images are restored out of turn, and stages 2 and 3 pause briefly for them. Later,
-/// the gate's notices report what containerd mounts and removes, and an image is reopened if its data gets damaged.
+/// Blocked readers come first: their images are restored out of turn, and stages 2 and 3 first wait briefly for them.
+/// Later, the gate's notices report what containerd mounts and removes, and damaged images are reopened.
 ///
 /// Invariants:
-/// - The gate is right where it differs from the table or the catalogue. Data that it has is never downloaded again.
+/// - The gate is right where it differs from the table or the catalogue. Its intact data is never downloaded again.
 /// - Any `await` can outlast the connection. Work therefore carries its connection, and ends silently if that has been
-///   replaced, since the next one starts over. Connections and disconnections are reported one at a time.
+///   replaced, since the next one starts over. `noteGateDown` is not called before `noteGateUp` has returned.
 /// - An image is restored, shared or forgotten only under its lock, and only a `listed` image is restored. So it is
 ///   restored once per connection, whichever task comes first.
 /// - One image's failure does not stop the others, nor the readers of a blob that another image can serve.
 /// - From `beginRegistration` to `endRegistration`, the fetch engine fails no reader because a repository has refused a
-///   download: an image that is not registered yet may name a repository that works.
+///   download: an image that is not registered yet may name a repository that works. The engine counts these pairs, so
+///   the work of a replaced connection still ends its own.
 @ImageActor
 package final class GateSync {
     private enum Phase: Equatable {
@@ -57,7 +58,7 @@ package final class GateSync {
     private static let maxConcurrentRestores: Int = 16
     /// Higher, since sharing mostly waits for the network.
     private static let maxConcurrentShares: Int = 32
-    /// The longest pauses for blocked readers. They are short, since peers may have chunks that no registry serves.
+    /// The longest pauses for blocked readers. They are short, since a reader may need a peer, which only sharing finds.
     private static let maxPauseBeforeRestoring: Duration = .milliseconds(500)
     nonisolated static let maxPauseBeforeSharing: Duration = .seconds(2)
     private static let syncTimeout: Duration = .seconds(10)
@@ -104,7 +105,7 @@ package final class GateSync {
         guard let gate = dependencies.gate.current, gate.number == connection else { return }
         do {
             let images = try await dependencies.gate.list()
-            // The markers say which private images must stay hidden from this node's pods.
+            // Marker files flag the private images that are stored only for other nodes, and hidden from this one's pods.
             try await evictor.kept.readMarkers()
             guard phase.connection == connection else { return }
             addToTable(images)
@@ -169,14 +170,14 @@ package final class GateSync {
         await restoreAll(images)
         // Only now is it known which of their blobs other images have.
         await forget(removed, connection: gate.number)
-        // A listing names the files that an image has in the content store. Removals need them all.
+        // Loads each image's list of files in the content store, so that a removal spares the files of other images.
         Task { await table.readListings(dependencies) }
         await shareAll(images)
     }
 
     private func restoreAll(_ images: [GateClient.Opened]) async {
         let start = ContinuousClock.now
-        // A few images are restored before a reader could notice it.
+        // Restoring a few images is too quick to delay a reader.
         if images.count > Self.maxConcurrentRestores { await pauseForReaders(atMost: Self.maxPauseBeforeRestoring) }
         await forEachLocked(images, width: Self.maxConcurrentRestores) { await self.restore($0) }
         // Registers the other repositories from which containerd has pulled the same layers.
@@ -428,6 +429,7 @@ package final class GateSync {
         let digest = info.manifest
         let before = table.status(of: digest)
         let hasSameBlobs = table.states[digest]?.names == info.blobs.map(\.digest)
+        // An image is partial while containerd's pull has added only its lower layers.
         if info.isPartial, before.isOnlyLayers, before.isServed, hasSameBlobs {
             // There is nothing new to serve: containerd has finished the pull, or has added a layer without file data.
             table.states[digest]?.info = info

@@ -11,13 +11,13 @@ internal import Synchronization
 /// containerd pulls a layer with three calls of its snapshotter. `Prepare` answers `ALREADY_EXISTS` if chunkd provides
 /// the layer, and otherwise containerd downloads and unpacks it. After `ALREADY_EXISTS`, containerd finds the snapshot
 /// with `List`, writes its own record of it, and calls `Stat`. During `Prepare` it holds a lock that every new container
-/// may need, and during `Stat` it holds none. So `Prepare` starts an *attempt*, a task that has chunkd fetch the layer and
-/// commits it to the ledger, chunksnap's database of snapshots. If that takes more than a second, `Prepare` answers
+/// may need, and during `Stat` it holds none. So `Prepare` starts an *attempt*, a task that has the agent fetch the layer
+/// and commits it to the ledger, this snapshotter's database. If that takes more than a second, `Prepare` answers
 /// `ALREADY_EXISTS` anyway, and the pull waits in `Stat`. The layer is then *pending*: containerd has a record of it, and
 /// the ledger has none yet.
 ///
 ///     fetching ── an attempt succeeds ──▶ committed    `Stat` returns the snapshot
-///        │ an attempt fails, or all pulls are gone
+///        │ an attempt fails or leaves the layer to containerd, or all pulls are gone
 ///        ▼
 ///     failed ── a `Stat` ──▶ removing ──▶ removed      `Stat` returns `NOT_FOUND`
 ///        ▲                      │
@@ -29,10 +29,11 @@ internal import Synchronization
 /// Invariants:
 /// - No `Stat` succeeds and no snapshot is based on a layer before the ledger has it.
 /// - A layer becomes pending only if containerd's record of it can be removed again. A record that stayed after a
-///   failure would make every later pull skip `Prepare` and fail.
+///   failure would make every later pull skip `Prepare` and fail. Otherwise `Prepare` waits for the whole attempt.
 /// - Only a `Stat` removes that record, since only a `Stat` proves that containerd has written it. No `Prepare` makes the
 ///   layer pending during the removal, which could hit the new record.
-/// - A layer is noted on disk before it becomes pending. After a crash it is `failed`, so the next `Stat` cleans up.
+/// - A layer is noted on disk, if possible, before it becomes pending. After a crash, a recent note makes it `failed`, so
+///   the next `Stat` cleans up.
 ///
 /// `PendingTable` is the state machine above, with an entry for each layer and namespace of containerd. This class adds
 /// the tasks, the waits and the I/O, and wakes the waiters after each change that they may be waiting for.
@@ -100,6 +101,7 @@ final class PendingLayers: Sendable {
         guard let caller = Caller.containerd, target.chain != nil else { return try await fetch() }
         let key = caller.key(record.name)
         let hasNoRemoval = await changes.wait(atMost: Self.prepareLimit) { [self] in phase(of: key) != .removing }
+        // The removal is taking too long, so containerd unpacks the layer.
         guard hasNoRemoval else { return false }
         if let failure = state.withLock({ $0.table.takeRetryOutcome(for: target.manifest, at: key, now: now()) }) {
             return try failure.get()
@@ -108,7 +110,7 @@ final class PendingLayers: Sendable {
         let attempt = startAttempt(fetch, of: target.manifest, at: key)
         defer { state.withLock { $0.progress[attempt] = nil } }
         let wait = await waitInCall(atMost: Self.prepareLimit) { [self] in hasEnded(attempt) }
-        if wait == .timedOut, await host.reaches(caller.process) {
+        if wait == .timedOut, await host.canRemoveRecords(of: caller.process) {
             if await makePending(record, attempt: attempt, for: caller) { return true }
             // Unless the attempt has just ended, another pull's `Stat` has begun a removal.
             guard hasEnded(attempt) else {
@@ -165,6 +167,7 @@ final class PendingLayers: Sendable {
         Task {
             let outcome: PendingTable.Outcome
             do {
+                // The fetch takes the attempt's cancellation, not the end of the call, for its caller's departure.
                 outcome = .success(try await Caller.$departure.withValue(cancellation.futureResult, operation: fetch))
             } catch {
                 outcome = .failure(error as? SnapshotError ?? SnapshotError(.unavailable, "\(error)"))
@@ -201,8 +204,8 @@ final class PendingLayers: Sendable {
 
     /// Returns when the ledger can answer the `Stat` of a snapshot, which is at once unless that is a pending layer.
     ///
-    /// containerd also calls `Stat` to list snapshots, which should not wait for a download. The table takes a call for a
-    /// pull's if it has a lease, or follows a `Prepare` without one, or is repeated at once.
+    /// containerd also calls `Stat` to list snapshots, which should not wait for a download. A `Stat` counts as a pull's if
+    /// it carries a containerd lease, follows a `Prepare` that had no lease, or immediately repeats a `Stat`.
     /// - Throws: `notFound` if the layer is pending and the caller is no pull, or if the layer has failed.
     func awaitLayer(_ name: String) async throws(SnapshotError) {
         guard let caller = Caller.containerd else { return }
@@ -266,7 +269,7 @@ final class PendingLayers: Sendable {
     }
 
     /// Throws if the layer is pending in the caller's namespace. The ledger may have it for another namespace.
-    func requireAbsent(_ name: String) throws(SnapshotError) {
+    func requireNotPending(_ name: String) throws(SnapshotError) {
         guard let caller = Caller.containerd else { return }
         if phase(of: caller.key(name)) != nil { throw Self.notFound(name) }
     }
@@ -296,7 +299,7 @@ final class PendingLayers: Sendable {
     /// Best effort: a note that stays is ignored once the ledger has the layer, and expires.
     private func removeNoteUnlessPending(_ key: PendingTable.Key) async {
         guard phase(of: key) == nil else { return }
-        await tolerating("cannot remove the mark of a pending layer") { try await ledger.forgetPending(key) }
+        await tolerating("cannot remove the note of a pending layer") { try await ledger.forgetPending(key) }
     }
 
     // MARK: - Helpers

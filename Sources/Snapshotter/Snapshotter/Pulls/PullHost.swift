@@ -12,7 +12,7 @@ package protocol PullHost: Sendable {
     func endPull(of manifest: Digest) async
 
     /// Whether `removeRecord` can reach the containerd with this process ID.
-    func reaches(_ process: Int32) async -> Bool
+    func canRemoveRecords(of process: Int32) async -> Bool
     /// Has containerd remove its own record of a layer. It is no error if there is none.
     func removeRecord(_ name: String, from caller: ContainerdCaller) async throws(SnapshotError)
 }

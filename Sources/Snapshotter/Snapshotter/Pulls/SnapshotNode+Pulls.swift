@@ -10,7 +10,7 @@ extension SnapshotNode {
         _ = try? await ask(.endPull(manifest: manifest), within: Self.slowCall)
     }
 
-    func reaches(_ process: Int32) async -> Bool {
+    func canRemoveRecords(of process: Int32) async -> Bool {
         do throws(SnapshotError) { try await ask(.removeRecord(process: UInt32(clamping: process), nil)) } catch {
             logger.warning(
                 "containerd's socket cannot be reached, so a slow pull may delay other containers",
