@@ -90,7 +90,7 @@ package struct PeersReply: Codable, Equatable, Sendable {
 
     package init(
         enabled: Bool, node: String = "", trustDomain: String = "", certificateExpires: Int64? = nil,
-        peers: [PeerSummary] = [], problems: [ClusterProblem]? = nil
+        peers: [PeerSummary] = [], problems: [ClusterProblem] = []
     ) {
         self.enabled = enabled
         self.node = node

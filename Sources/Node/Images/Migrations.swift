@@ -1,9 +1,9 @@
 import Catalogue
 import ChunkCore
+import Concurrency
 import ImageState
 import LayerPulls
 import LazyIndex
-import LinuxSystem
 import OCISpec
 
 /// The agent's conversions of data that earlier releases have stored. Each can be interrupted and repeated, and leaves
