@@ -7,9 +7,6 @@
 # # Directory of the sockets.
 # runDir: /run/chunkd
 
-# # Socket of chunkgate. Empty: `gate.sock` in `runDir`.
-# gateSocket: ""
-
 # # Socket of the control API. Empty: `control.sock` in `runDir`.
 # controlSocket: ""
 
@@ -65,15 +62,9 @@
 # fetch:
 #   # Maximum number of concurrent requests to one registry for readers. One repository may use half of them, and a quarter as many for read-ahead and prefetch. `auto`: 16, and more as the measured bandwidth and latency call for.
 #   parallel: auto
-#   # Maximum memory for chunks between the network and the disk; used only while downloading. Concurrency grows to one request per 4MiB of it.
-#   memory: 256MiB
 #   # Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
 #   stores: []
-#   # Maximum size of one registry request. Adjacent chunks are fetched together up to this size.
-#   rangeMax: 32MiB
-#   # How long to try to fetch a chunk before the read fails. Must be less than `gate.deadline`; 0 means 5/6 of it.
-#   deadline: 0
-#   # How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` or `fetch.deadline` is set.
+#   # How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` is set.
 #   outageDeadline: auto
 
 # limits:
@@ -115,16 +106,12 @@
 #   labels: []
 #   # File with further labels, one `KEY=VALUE` per line. It is checked every second.
 #   labelsFile: ""
-#   # Label that `zones` is matched against if `cluster.zone` is empty.
-#   zoneLabel: ""
 #   # How often to check whether the tag of a preheated image has moved. 0: never.
 #   refresh: 5m
 
 # quota:
-#   # Maximum size of the cache. Above it, unmounted images are evicted, least recently used first. 0: no limit.
+#   # Maximum size of the cache. Above it, unmounted images are evicted down to 90% of it, least recently used first. 0: no limit.
 #   highWater: 0
-#   # Cache size at which eviction stops. 0: 90% of `quota.highWater`.
-#   lowWater: 0
 #   # Percentage of the file system of `stateDir` to keep free. Unused images and caches are evicted up to 5 points above it, least recently used first. 0: none.
 #   minFree: 15
 
@@ -185,7 +172,7 @@
 # indexer:
 #   # Address of the cluster's indexer. This node asks it to index OCI images that have no lazy index.
 #   address: off
-#   # Repository that the indexer stores lazy indexes in, and where nodes look first. Empty: the image's own repository, which requires push credentials for it.
+#   # Repository in which nodes look for lazy indexes before the image's own. chunkd only reads it. Empty: none.
 #   repository: ""
 #   # For the indexer itself: PEM certificate that it signs with, `spiffe://TRUST-DOMAIN/chunkd/indexer/NAME`.
 #   certFile: ""
@@ -193,28 +180,10 @@
 #   keyFile: ""
 #   # CAs of the indexers whose digests of S3 objects the agent trusts. Set it only if chunkgate's `--indexers` names another file than its default. Empty: that default.
 #   caFile: ""
-#   # `registry`: the indexer downloads images and pushes their indexes. `cluster`: it reads layers from the node that pulled them and serves the indexes itself, without registry credentials.
-#   store: registry
-#   # For the indexer itself: maximum size of its indexes with `indexer.store: cluster`. The least recently used are removed first.
+#   # For the indexer itself: maximum size of its indexes. The least recently used are removed first.
 #   cacheSize: 4GiB
 
 # issuer:
-#   # Address of the certificate issuer. chunkd requests `cluster.certFile` from it and renews it.
-#   address: off
-#   # Bound service account token to present to the issuer.
-#   tokenFile: ""
-#   # For the issuer itself: audience of the tokens.
-#   audience: chunkd-issuer
-#   # For the issuer itself: Secret that holds the CA's key and certificate, `NAMESPACE/NAME`.
-#   secret: ""
-#   # For the issuer itself: ConfigMap in which it publishes the CA certificate, `NAMESPACE/NAME`.
-#   configMap: ""
-#   # For the issuer itself: service account of the agents, `NAMESPACE/NAME`.
-#   nodeAccount: ""
-#   # For the issuer itself: service account of the indexer, `NAMESPACE/NAME`. Empty: no indexer.
-#   indexerAccount: ""
-#   # For the issuer itself: DaemonSets whose agents are certified as holders, comma-separated.
-#   holderDaemonSets: ""
 #   # For the issuer itself: lifetime of a certificate. Clients renew it after two thirds.
 #   validity: 24h
 
@@ -237,16 +206,10 @@
 #   agentUser: chunkd
 #   # How reads are intercepted: `fanotify` events (Linux 6.14), `fuse` files, or FUSE files on `loop` devices. `tree`: FUSE without EROFS.
 #   engine: auto
-#   # `batched` verifies up to eight chunks at once if the CPU has AVX2 or AVX-512. `single` uses only OpenSSL. `auto`: `batched` on x86 CPUs without SHA instructions.
-#   hashing: auto
-#   # Number of fanotify groups that chunkgate opens.
-#   shards: 4
 #   # How long a read may wait for its data before it fails with EIO. Time without chunkd does not count once it is back. `auto`: 30s, extended to `fetch.outageDeadline` during an outage.
 #   deadline: auto
 #   # How long a read may wait while chunkd is not running or hangs. Outside an outage, no read waits longer than both deadlines combined.
 #   agentAwayDeadline: 120s
-#   # Kernel read-ahead of mounted images.
-#   readAhead: 512KiB
 
 # registries:
 #   registry.example:5000:
