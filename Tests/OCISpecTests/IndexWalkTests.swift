@@ -1,4 +1,5 @@
 import ChunkCore
+import FoundationEssentials
 import OCISpec
 import Testing
 
@@ -39,10 +40,10 @@ struct IndexWalkTests {
         var entries = [try entry(1, nil), try entry(2, nil), try entry(3, nil)]
         for (position, features) in [#"["erofs"]"#, "[]", "null"].enumerated() {
             let text = #"{"architecture":"amd64","os":"linux","os.features":\#(features)}"#
-            entries[position].platform = try OCIJSON.decode(Platform.self, from: Array(text.utf8))
+            entries[position].platform = try JSONDecoder().decode(Platform.self, from: Data(text.utf8))
         }
         // The features survive encoding.
-        let index = try OCIJSON.decode(ImageIndex.self, from: try OCIJSON.encode(ImageIndex(manifests: entries)))
+        let index = try JSONDecoder().decode(ImageIndex.self, from: JSONEncoder().encode(ImageIndex(manifests: entries)))
         let wanted = try Platform("linux/amd64")
         #expect(try index.select(wanted).size == 2)
         for platforms in [wanted.runnable, nil] {
