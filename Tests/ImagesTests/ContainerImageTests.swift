@@ -34,7 +34,7 @@ struct ContainerImageTests {
         // The tag moves on.
         _ = try await TestImage.push(
             [1, 2, 3], to: image.reference, compressed: true, host: fixture.host)
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             let stored = try await agent.service.images().images
             #expect(stored.map(\.references) == [[image.reference]] && stored.first?.mounted == true)
@@ -57,7 +57,7 @@ struct ContainerImageTests {
             try OCIJSON.encode(Manifest(config: descriptor, layers: [layer])), mediaType: MediaTypes.ociManifest,
             to: target)
         await client.shutDown()
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             #expect(try await agent.pull(manifest, reference) == .leftToContainerd)
             #expect(count(agent, .oci) == 1)
             fixture.registry.stop()
@@ -66,7 +66,7 @@ struct ContainerImageTests {
             #expect(count(agent, .undecided) == 1)
         }
         // This chunkd has never reached it: containerd may.
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             #expect(try await agent.pull(pushed, reference) == .undecided)
             #expect(count(agent, .undecided) == 1)
         }
@@ -80,7 +80,7 @@ struct ContainerImageTests {
         settings.mirror.enabled = true
         settings.mirror.listen.port = 0
         settings.mirror.registries = ["*"]
-        try await fixture.run(settings) { agent in
+        try await fixture.run(settings) { (agent) throws in
             #expect(try await agent.pull(image.manifest, image.reference) == .mounted)
             fixture.registry.stop()
             #expect(try await agent.pull(SHA256.hash([1]), image.reference) == .undecided)
@@ -92,7 +92,7 @@ struct ContainerImageTests {
     func badMinute() async throws {
         let fixture = try AgentFixture()
         let registry = try PythonServer.start(module: "limited_registry")
-        try await fixture.run(others: [registry.host]) { agent in
+        try await fixture.run(others: [registry.host]) { (agent) throws in
             func ask(_ name: String, _ seed: UInt8) async throws -> PullOutcome {
                 try await agent.pull(
                     SHA256.hash([seed]), "\(registry.host)/\(name)/app:1", firstLayer: SHA256.hash([seed, 0]))
@@ -119,7 +119,7 @@ struct ContainerImageTests {
             settings.mirror.registries = [fixture.host]
             settings.mirror.quotaBytes = 1 << 30
         }
-        try await fixture.run(settings) { agent in
+        try await fixture.run(settings) { (agent) throws in
             let port = try #require(agent.mirror?.port)
             let client = TransferClient()
             let path = "/v2/test/once/manifests/\(image.manifest)"
@@ -142,12 +142,12 @@ struct ContainerImageTests {
     func followsTheGate() async throws {
         let fixture = try AgentFixture()
         let image = try await image(fixture, "here")
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             #expect(try await agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)
         }
         // This chunkd finds it unmounted.
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             #expect(try await agent.service.images().images.map(\.mounted) == [false])
             fixture.gate.setMountedForContainers(image.manifest, true)
             let read = await off { fixture.gate.read(image.blob, 0..<1000) }
@@ -167,7 +167,7 @@ struct ContainerImageTests {
     func inUse() async throws {
         let fixture = try AgentFixture()
         let image = try await image(fixture, "busy")
-        try await fixture.run { agent in
+        try await fixture.run { (agent) throws in
             _ = try await agent.service.mount(MountRequest(reference: image.reference))
             fixture.gate.setInUse(image.manifest, true)
             #expect(try await !agent.service.umount(UmountRequest(manifestDigest: image.manifest)).released)

@@ -112,7 +112,7 @@ struct PullFallbackTests {
         let fixture: AgentFixture = try AgentFixture()
         let registry: PythonServer = try PythonServer.start(module: "failing_registry")
         fixture.gate.setIndexerAuthorities(1)
-        try await fixture.run(others: [registry.host]) { agent in
+        try await fixture.run(others: [registry.host]) { (agent) throws in
             for status in [503, 429, 0] {
                 let outcome = try await pull("\(registry.host)/\(status)/app:1", on: agent)
                 #expect(outcome == .leftToContainerd, "\(status)")
@@ -124,7 +124,7 @@ struct PullFallbackTests {
     func dockerHub() async throws {
         let fixture: AgentFixture = try AgentFixture()
         let registry: PythonServer = try PythonServer.start(module: "failing_registry")
-        try await fixture.run(dockerHub: registry.host) { agent in
+        try await fixture.run(dockerHub: registry.host) { (agent) throws in
             func asksForManifest(_ name: String) async throws -> Bool {
                 #expect(try await pull("docker.io/429/\(name):1", on: agent) == .leftToContainerd)
                 return registry.log.contains("/429/\(name)/manifests/")
@@ -141,7 +141,7 @@ struct PullFallbackTests {
         let fixture: AgentFixture = try AgentFixture()
         let closed: RegistryFixture = try RegistryFixture.start(auth: .password)
         let unknown: RegistryFixture = try RegistryFixture.start(tls: true)
-        try await fixture.run(others: [closed.host]) { agent in
+        try await fixture.run(others: [closed.host]) { (agent) throws in
             for (host, cure) in [(closed.host, "imagePullSecrets"), (unknown.host, "caFile")] {
                 let reference: String = "\(host)/test/app:1"
                 #expect(try await pull(reference, on: agent) == .undecided)
