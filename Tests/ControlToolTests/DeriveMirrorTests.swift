@@ -201,6 +201,6 @@ import Testing
             "config.yaml", "mirror: {enabled: true, registries: '*,r.example'}\nsnapshotter: {enabled: true}")
         #expect(try await [run("status"), run("install"), run("status")] == [1, 0, 0])
         #expect(try hosts("_default").mirrors == [mirror], "the snapshotter needs the pulls by tag")
-        #expect(try await run("remove") == 0 && names("") == ["config.yaml"])
+        #expect(try await run("remove") == 0 && names("out").isEmpty)
     }
 }

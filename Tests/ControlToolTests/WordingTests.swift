@@ -39,6 +39,7 @@ import Testing
         stat.gateConnected = true
         stat.reads.engine = "fuse, with loop devices"
         stat.sources = [SourceStat(source: "peer", chunks: 0, bytes: 1 << 20, errors: 0)]
+        stat.traffic = stat.derivedTraffic
         let text = StatText.text(stat)
         #expect(text.contains("100% of 1 MiB downloaded") && text.contains("connected, engine loop"), "\(text)")
         for word in ["offload", "CHUNKS", "self events", "integrity gap", "defect"] { #expect(!text.contains(word)) }

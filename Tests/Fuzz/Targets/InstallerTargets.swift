@@ -33,7 +33,7 @@ let installerFuzzTargets: [FuzzTarget] = [
     if case .wrapped(let command)? = try? Launch.wrapping(UnitText([text])) {
         require(command.lines.count == 1, "a command of several lines")
         let update = StartCommand.Update(UnitText([text]), Paths(directory: "/opt/chunkd")) { _ in "" }
-        require(update.dropIn?.lines.count == 6, "a drop-in with further lines")
+        require(update.dropIn?.lines.count == 4, "a drop-in with further lines")
     }
     if let desired = try? DesiredState(.settle, variables: text.assignments) {
         require(
