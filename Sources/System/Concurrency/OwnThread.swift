@@ -4,7 +4,7 @@ import LinuxSystem
 package enum OwnThread {
     /// Throws what `body` throws, or a `SystemError` if no thread can be started.
     package static func run<Value: Sendable>(
-        _ name: String = "blocking", stackSize: Int = 256 << 10, _ body: @escaping @Sendable () throws -> Value
+        named name: String = "blocking", stackSize: Int = 256 << 10, _ body: @escaping @Sendable () throws -> Value
     ) async throws -> Value {
         try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Value, any Error>) in
             do throws(SystemError) {

@@ -105,7 +105,7 @@ package enum LocalFile {
 
 /// Runs a blocking call on a thread of its own. For rare calls, such as reading credentials or running a helper.
 package func onOwnThread<T: Sendable>(stackSize: Int = 512 << 10, _ body: @escaping @Sendable () -> T) async -> T {
-    do { return try await OwnThread.run("credentials", stackSize: stackSize, body) } catch {
+    do { return try await OwnThread.run(named: "credentials", stackSize: stackSize, body) } catch {
         // No thread can be started. Blocking here once is better than failing.
         return body()
     }

@@ -19,7 +19,7 @@ final class LayerCopier: Sendable {
     init(_ work: @escaping @Sendable () throws -> Void) {
         Task {
             do {
-                try await OwnThread.run("copy", work)
+                try await OwnThread.run(named: "copy", work)
                 self.current.withLock { $0 = .complete }
             } catch { self.current.withLock { $0 = .failed("\(error)") } }
         }

@@ -8,7 +8,7 @@ enum LayerCopy {
 
     /// Takes the advance copy, if there is one. The paths are the node's.
     static func copy(_ source: String, to target: String, on files: NodeFiles, by method: Method) async throws {
-        try await OwnThread.run("copy") { try fill(target, from: source, on: files, by: method) }
+        try await OwnThread.run(named: "copy") { try fill(target, from: source, on: files, by: method) }
     }
 
     private static func fill(_ target: String, from source: String, on files: NodeFiles, by method: Method) throws {

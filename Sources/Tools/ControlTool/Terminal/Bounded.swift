@@ -1,16 +1,4 @@
-import LinuxSystem
 import Synchronization
-
-/// Runs blocking work on a thread of its own, outside the cooperative pool.
-package enum OwnThread {
-    package static func run<Value: Sendable>(_ body: @escaping @Sendable () throws -> Value) async throws -> Value {
-        try await withCheckedThrowingContinuation { (continuation: CheckedContinuation<Value, any Error>) in
-            do throws(SystemError) {
-                try Thread.start("support") { continuation.resume(with: Result { try body() }) }
-            } catch { continuation.resume(throwing: error) }
-        }
-    }
-}
 
 /// Runs work with a time limit. After the limit the caller continues, even if a thread still hangs on a dead disk.
 package enum Bounded {
