@@ -3,6 +3,7 @@
 import contextlib
 import os
 import struct
+from pathlib import Path
 
 import pytest
 import rig
@@ -13,6 +14,7 @@ from .test_overlays import change, ctr, pull, upper_directory
 
 # CAP_NET_BIND_SERVICE, effective.
 CAPABILITY = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
+REDIRECT_MAX = Path("/sys/module/overlay/parameters/redirect_max")
 
 
 def content(root):
@@ -25,11 +27,16 @@ def mount_of(host, key):
 
 @contextlib.contextmanager
 def old_container(host, found):
-    """Mounts a new snapshot as 0.5.0 did, which knew no mark."""
+    """Mounts a new snapshot as 0.5.0 did, which knew no mark, and raised the kernel's limit for renamed files' paths."""
     os.removexattr(upper_directory(found).parent, "trusted.chunkd.plain")
     found.options.append("metacopy=on")
-    with host.containerd.mounted(found, True) as root:
-        yield root
+    limit = REDIRECT_MAX.read_text()
+    REDIRECT_MAX.write_text("4096")
+    try:
+        with host.containerd.mounted(found, True) as root:
+            yield root
+    finally:
+        REDIRECT_MAX.write_text(limit)
 
 
 def check(host, found, expected, has_metacopy):
