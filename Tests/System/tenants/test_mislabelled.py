@@ -22,13 +22,16 @@ class Runtime:
         node.cluster.script("containerd", "start", node.number, snapshotter)
         self.client = cri.of_node(node.directory, snapshotter)
 
-    def pull(self, image):
+    def call(self, method, image):
         """Calls the CRI's image service, as the kubelet does. Returns the error, or None."""
         try:
-            self.client.cri("Image", "PullImage", image={"image": image.reference})
+            self.client.cri("Image", method, image={"image": image.reference})
         except rig.Failed as error:
             return str(error)
         return None
+
+    def pull(self, image):
+        return self.call("PullImage", image)
 
     def ctr(self, *arguments):
         return rig.run("ctr", "--address", self.client.socket, "--namespace", "k8s.io", *arguments, timeout=TIMEOUT)
