@@ -73,6 +73,7 @@ def large_cluster() -> dict[str, Any]:
     return {
         "node": "node-1", "ageSeconds": 0, "totals": counters(sum(range(999))), "nodes": nodes, "images": images,
         "unanswered": [{"name": "node-999", "zone": "", "version": "0.5.0", "reason": "timeout"}],
+        "zones": [],
         "zoneTraffic": [{"from": a, "to": b, "bytes": (70 if a == b else 1) << 30} for a in zones for b in zones],
         "history": [{"unixSeconds": NOW + 10 * n, "registryBytes": generator.randrange(1 << 29), "storeBytes": 0,
                      "peerBytes": generator.randrange(1 << 31, 1 << 33)} for n in range(180)],
