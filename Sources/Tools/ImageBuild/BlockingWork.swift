@@ -22,7 +22,7 @@ func onThread<Value: Sendable>(
 ) async throws -> Value {
     try await withTaskCancellationHandler {
         // These threads decode deeply nested JSON, which needs more stack than a loop.
-        try await OwnThread.run(name, stackSize: 2 << 20, body)
+        try await OwnThread.run(named: name, stackSize: 2 << 20, body)
     } onCancel: {
         cancellation.cancel()
     }
