@@ -185,14 +185,14 @@ struct ClusterIndexerTests {
         #expect(try OCIJSON.decode([IndexProtocol.LayerState].self, from: answer.body) == [.upload])
     }
 
-    @Test func batchedHashingGivesTheSameIndex() throws {
+    @Test func everyWayOfHashingGivesTheSameIndex() throws {
         let sample = SampleLayer(seed: 1, size: 9 << 20)
-        let indexes: [Digest] = try [HashingMode.single, .batched].map { hashing in
+        let indexes: [Digest] = try HashingMode.allCases.map { hashing in
             let indexer = try LayerIndexer(sample.layer, hashing: hashing)
             try indexer.add(sample.bytes)
             return SHA256.hash(try #require(try indexer.finish().chunks))
         }
-        #expect(indexes[0] == indexes[1])
+        #expect(Set(indexes).count == 1)
     }
 
     @Test("after a change of the CA, cached indexes are signed again, once and without an upload")

@@ -3,6 +3,7 @@
 
 #ifdef __x86_64__
 #include <cpuid.h>
+#include <immintrin.h>
 #include <string.h>
 
 typedef uint32_t words __attribute__((vector_size(4 * HASH_LANES)));
@@ -88,12 +89,70 @@ __attribute__((target("avx2"))) static void avx2(uint32_t *states, const void *c
 hash_lanes_kernel hash_lanes_avx512(void) { return __builtin_cpu_supports("avx512vl") ? avx512 : NULL; }
 hash_lanes_kernel hash_lanes_avx2(void) { return __builtin_cpu_supports("avx2") ? avx2 : NULL; }
 
-bool hash_lanes_cpu_has_sha(void) {
+#define WITH_SHA __attribute__((target("sha,ssse3")))
+
+// One message in the registers of the SHA instructions (Intel SDM, SHA256RNDS2).
+typedef struct {
+    __m128i abef, cdgh;
+    // The last 16 words of the message schedule, the oldest first.
+    __m128i w0, w1, w2, w3;
+} stream;
+
+INLINE WITH_SHA stream load_state(const uint32_t *h) {
+    return (stream){.abef = _mm_setr_epi32(h[5], h[4], h[1], h[0]), .cdgh = _mm_setr_epi32(h[7], h[6], h[3], h[2])};
+}
+
+INLINE WITH_SHA void store_state(uint32_t *h, const stream *s) {
+    __v4su abef = (__v4su)s->abef, cdgh = (__v4su)s->cdgh;
+    words state = __builtin_shufflevector(abef, cdgh, 3, 2, 7, 6, 1, 0, 5, 4);
+    memcpy(h, &state, sizeof state);
+}
+
+// Rounds `t` to `t + 3` of a block.
+INLINE WITH_SHA void four_rounds(stream *s, const char *block, int t) {
+    __m128i w, k;
+    if (t < 16) {
+        memcpy(&w, block + 4 * t, sizeof w);
+        w = _mm_shuffle_epi8(w, _mm_setr_epi8(3, 2, 1, 0, 7, 6, 5, 4, 11, 10, 9, 8, 15, 14, 13, 12));
+    } else {
+        w = _mm_add_epi32(_mm_sha256msg1_epu32(s->w0, s->w1), _mm_alignr_epi8(s->w3, s->w2, 4));
+        w = _mm_sha256msg2_epu32(w, s->w3);
+    }
+    s->w0 = s->w1, s->w1 = s->w2, s->w2 = s->w3, s->w3 = w;
+    memcpy(&k, round_constants + t, sizeof k);
+    k = _mm_add_epi32(k, w);
+    s->cdgh = _mm_sha256rnds2_epu32(s->cdgh, s->abef, k);
+    s->abef = _mm_sha256rnds2_epu32(s->abef, s->cdgh, _mm_unpackhi_epi64(k, k));
+}
+
+INLINE WITH_SHA void add_state(stream *s, const stream *before) {
+    s->abef = _mm_add_epi32(s->abef, before->abef);
+    s->cdgh = _mm_add_epi32(s->cdgh, before->cdgh);
+}
+
+// Each round waits for the result of the one before. The rounds of the other message run meanwhile.
+WITH_SHA static void pair(uint32_t *state_a, const void *a, uint32_t *state_b, const void *b, size_t blocks) {
+    stream first = load_state(state_a), second = load_state(state_b);
+    for (size_t block = 0; block < blocks; block++) {
+        const stream first_before = first, second_before = second;
+#pragma unroll
+        for (int t = 0; t < 64; t += 4) {
+            four_rounds(&first, (const char *)a + 64 * block, t);
+            four_rounds(&second, (const char *)b + 64 * block, t);
+        }
+        add_state(&first, &first_before);
+        add_state(&second, &second_before);
+    }
+    store_state(state_a, &first);
+    store_state(state_b, &second);
+}
+
+hash_pair_kernel hash_lanes_pair(void) {
     unsigned eax, ebx, ecx, edx;
-    return __get_cpuid_count(7, 0, &eax, &ebx, &ecx, &edx) && (ebx & bit_SHA);
+    return __get_cpuid_count(7, 0, &eax, &ebx, &ecx, &edx) && (ebx & bit_SHA) ? pair : NULL;
 }
 #else
 hash_lanes_kernel hash_lanes_avx512(void) { return NULL; }
 hash_lanes_kernel hash_lanes_avx2(void) { return NULL; }
-bool hash_lanes_cpu_has_sha(void) { return false; }
+hash_pair_kernel hash_lanes_pair(void) { return NULL; }
 #endif

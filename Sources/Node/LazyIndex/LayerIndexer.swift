@@ -41,30 +41,22 @@ extension LayerParts {
 /// Makes the parts of a layer from its compressed bytes. Its calls block. Not thread-safe.
 final class LayerIndexer {
     static let piece = 1 << 20
-    /// Bytes of chunks that are hashed together.
-    private static let batchSize: Int = 4 << 20
 
     private let layer: OCIImage.Layer
     private let decoder: LayerDecoder
     private let compressor: FrameCompressor
     private var splitter = LayerSplitter()
     private var data = LayerData()
-    private let archive: SideHasher
+    private let hasher: LayerHasher
     /// The headers that are compressed, and those that are not yet.
     private var headers: [UInt8] = []
     private var pending: [UInt8] = []
     private var ends: [UInt64] = []
-    private var digests: [Digest] = []
-    private let hasher: BatchHasher
-    /// The chunks that are not hashed yet, and their places in those bytes.
-    private var batch: [UInt8] = []
-    private var batched: [Range<Int>] = []
     /// The number of chunks for which a checkpoint was requested.
     private var placed = 0
 
-    init(_ layer: OCIImage.Layer, hashing: HashingMode = .single, work: WorkQueue? = nil) throws {
-        archive = SideHasher(on: work)
-        hasher = .selected(by: hashing)
+    init(_ layer: OCIImage.Layer, hashing: HashingMode = .auto, work: WorkQueue? = nil) throws {
+        hasher = LayerHasher(.selected(by: hashing), work: work)
         self.layer = layer
         decoder = try LayerDecoder(layer.compression, notingCheckpoints: .onDemand(size: layer.descriptor.size))
         compressor = try FrameCompressor()
@@ -81,12 +73,11 @@ final class LayerIndexer {
         try splitter.finish { add(chunk: $0) }
         noteCheckpoints()
         if !pending.isEmpty { try compress() }
-        let found = archive.finalize()
+        let (found, digests) = hasher.finish()
         guard found == layer.diffID else {
             throw LazyIndexError.wrongArchive(layer: layer.descriptor.digest, expected: layer.diffID, found: found)
         }
         guard !ends.isEmpty else { return LayerParts(headers: headers) }
-        hashBatch()
         let index = try ChunkIndex(chunks: zip(ends, digests).map { (end: $0, digest: $1) })
         let sizes = ContentChunker.Parameters.standard
         let checkpoints = try decoder.finishNotes().flatMap { notes in
@@ -100,7 +91,7 @@ final class LayerIndexer {
     }
 
     private func split(_ bytes: UnsafeRawBufferPointer) throws {
-        archive.update(bytes)
+        hasher.add(archive: bytes)
         try splitter.feed(bytes, headers: { try add(headers: $0) }, chunk: { add(chunk: $0) })
         _ = splitter.takeEntries()
     }
@@ -118,17 +109,7 @@ final class LayerIndexer {
 
     private func add(chunk: UnsafeRawBufferPointer) {
         ends.append((ends.last ?? 0) + UInt64(chunk.count))
-        guard hasher.width > 1 else { return digests.append(SHA256.hash(chunk)) }
-        if batch.count + chunk.count > Self.batchSize { hashBatch() }
-        batch.reserveCapacity(Self.batchSize)
-        batched.append(batch.count..<batch.count + chunk.count)
-        batch.append(contentsOf: chunk)
-    }
-
-    private func hashBatch() {
-        digests += batch.withUnsafeBytes { hasher.hash(batched, of: $0) }
-        batch.removeAll(keepingCapacity: true)
-        batched = []
+        hasher.add(chunk: chunk)
     }
 
     /// Has a checkpoint noted before each chunk whose beginning has come.

@@ -42,7 +42,7 @@ final class LayerIntake: @unchecked Sendable {
         let described = OCIImage.Layer(
             descriptor: Descriptor(mediaType: "", digest: layer.digest, size: layer.size),
             compression: layer.compression, diffID: layer.diffID)
-        if needsIndex { indexer = .success(try LayerIndexer(described, hashing: .auto, work: work)) }
+        if needsIndex { indexer = .success(try LayerIndexer(described, work: work)) }
     }
 
     /// Overwrites the piece `capacity` bytes before, which must have been read.

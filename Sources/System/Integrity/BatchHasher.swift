@@ -12,7 +12,8 @@ package struct BatchHasher: Sendable {
     /// The vector implementations that this CPU can run, the fastest first.
     package static let vectorized: [BatchHasher] = [hash_lanes_avx512(), hash_lanes_avx2()].compactMap { $0 }
         .map { BatchHasher(kernel: $0) }
-    package static let fastest: BatchHasher = hash_lanes_cpu_has_sha() ? single : vectorized.first ?? single
+    package static let fastest: BatchHasher =
+        hash_lanes_pair().map { BatchHasher(kernel: nil, pair: $0) } ?? vectorized.first ?? single
 
     package static func selected(by mode: HashingMode) -> BatchHasher {
         switch mode {
@@ -24,12 +25,16 @@ package struct BatchHasher: Sendable {
 
     /// Idle lanes cost as much as busy ones, so fewer chunks are left to libcrypto.
     private static let fewestLanes: Int = 3
-    private static let blockSize: Int = 64
+    private static let blockSize: Int = ResumableSHA256.blockSize
 
     private let kernel: hash_lanes_kernel?
+    private(set) var pair: hash_pair_kernel?
 
     /// The number of chunks that are hashed at once.
     package var width: Int { kernel == nil ? 1 : Int(HASH_LANES) }
+
+    /// Whether an `ArchiveHasher` hashes an archive and its chunks at once.
+    package var interleaves: Bool { pair != nil }
 
     /// The same as `ChunkIndex.Entry.hash` for each chunk.
     package func hash(_ chunks: [Chunk]) -> [Digest] {

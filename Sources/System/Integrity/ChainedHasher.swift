@@ -45,6 +45,8 @@ package struct FileMismatch: Error, Equatable, CustomStringConvertible {
 
 /// SHA-256 whose intermediate hash value (FIPS 180-4 section 6.2.2) can be saved and restored between blocks.
 struct ResumableSHA256: Sendable {
+    static let blockSize: Int = 64
+
     private var context: SHA256_CTX = SHA256_CTX()
 
     /// Continues after `offset` bytes, a multiple of 64, which led to `state`. Nil starts a message.
@@ -55,6 +57,18 @@ struct ResumableSHA256: Sendable {
 
     mutating func update(_ bytes: UnsafeRawBufferPointer) {
         chunkd_sha256_update(&context, bytes.baseAddress, bytes.count)
+    }
+
+    /// The bytes that are missing from a block that has begun.
+    var gap: Int { -Int(context.num) & (Self.blockSize - 1) }
+
+    /// Lets `compress` add `count` bytes, in whole blocks, to the eight words of the state.
+    mutating func advance(by count: Int, _ compress: (_ state: UnsafeMutablePointer<UInt32>) -> Void) {
+        precondition(gap == 0 && count.isMultiple(of: Self.blockSize), "a partial block")
+        withUnsafeMutablePointer(to: &context.h) { $0.withMemoryRebound(to: UInt32.self, capacity: 8, compress) }
+        let bits = (UInt64(context.Nh) << 32 | UInt64(context.Nl)) + 8 * UInt64(count)
+        context.Nl = UInt32(truncatingIfNeeded: bits)
+        context.Nh = UInt32(bits >> 32)
     }
 
     /// The intermediate hash value. It would not cover a partial block, so that is a programmer error.

@@ -70,7 +70,7 @@ import Testing
     }
 
     /// Pieces of 16 MiB have more chunks than can be under way at once.
-    @Test(arguments: [300_001, 16 << 20], [HashingMode.single, .batched])
+    @Test(arguments: [300_001, 16 << 20], HashingMode.allCases)
     func chunksThatAreWrittenInParallelMatchTheirIndexAndTheArchive(pieceSize: Int, hashing: HashingMode) throws {
         var (tar, random) = (TarArchive(), SeededGenerator.ofThisRun())
         for (number, size) in [5 << 20, 1, 70_000, 3 << 20, 200_000].enumerated() {

@@ -1,6 +1,5 @@
-// SHA-256 of several messages at once, one in each lane of a vector register.
+// SHA-256 of several messages at once: one in each lane of a vector register, or two with SHA instructions.
 #pragma once
-#include <stdbool.h>
 #include <stddef.h>
 #include <stdint.h>
 
@@ -13,5 +12,9 @@ typedef void (*hash_lanes_kernel)(uint32_t *_Nonnull states, const void *_Nonnul
 hash_lanes_kernel _Nullable hash_lanes_avx512(void);
 hash_lanes_kernel _Nullable hash_lanes_avx2(void);
 
-// Whether this is an x86 CPU with SHA instructions.
-bool hash_lanes_cpu_has_sha(void);
+// Advances two states of eight words, each by `blocks` blocks of its own message.
+typedef void (*hash_pair_kernel)(uint32_t *_Nonnull state_a, const void *_Nonnull a, uint32_t *_Nonnull state_b,
+                                 const void *_Nonnull b, size_t blocks);
+
+// NULL unless this is an x86 CPU with SHA instructions.
+hash_pair_kernel _Nullable hash_lanes_pair(void);

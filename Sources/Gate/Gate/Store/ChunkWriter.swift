@@ -23,6 +23,7 @@ final class ChunkWriter {
     /// one new chunk would keep up to 128 MiB of duplicates on the disk after they were shared.
     private let separatesExtents: Bool
     private let writeback: PacedWriteback
+    private var writebackEnd: UInt64 = 0
     private let jobs: JobGroup
     private let staging: PrivateBuffer
     /// The places in `staging` of the chunks that are under way.
@@ -47,14 +48,33 @@ final class ChunkWriter {
         let offset: UInt64 = (chunks.last?.end ?? 0) + UInt64(start)
         UnsafeMutableRawBufferPointer(rebasing: staging.bytes[place]).copyMemory(from: chunk)
         staged.append(place)
-        jobs.add { [file, staging, results, separatesExtents, batchHasher] in
+        jobs.add { [staging, results, batchHasher, write = write(at: offset)] in
             let bytes: UnsafeRawBufferPointer = UnsafeRawBufferPointer(rebasing: staging.bytes[place])
             let digest: Digest? = batchHasher == nil ? SHA256.hash(bytes) : nil
+            write(bytes)
+            results.withLock { $0.digests[start] = digest }
+        }
+    }
+
+    /// Writes the next chunk without a copy, while the caller computes its digest. A file uses either this or `add`.
+    func write(_ chunk: UnsafeRawBufferPointer, hash: () -> Digest) throws(SystemError) {
+        precondition(staged.isEmpty, "a chunk is staged")
+        let start = chunks.last?.end ?? 0
+        // The bytes do not change, and outlive the job that reads them.
+        nonisolated(unsafe) let shared = chunk
+        jobs.add { [write = write(at: start)] in write(shared) }
+        let digest = hash()
+        try awaitWrites()
+        chunks.append((start + UInt64(chunk.count), digest))
+    }
+
+    /// What a job does to write a chunk. It must not keep this writer alive.
+    private func write(at offset: UInt64) -> @Sendable (UnsafeRawBufferPointer) -> Void {
+        { [file, results, separatesExtents] bytes in
             do throws(SystemError) {
                 try file.writeAll(bytes, at: offset)
                 // Dirty pages are not dropped: this starts their writeback.
                 if separatesExtents { file.dropCache(offset..<offset + UInt64(bytes.count)) }
-                results.withLock { $0.digests[start] = digest }
             } catch { results.withLock { $0.failure = error } }
         }
     }
@@ -69,7 +89,10 @@ final class ChunkWriter {
 
     /// Waits for all jobs of the group. After an error, every later call fails too.
     func wait() throws(SystemError) {
-        guard batchHasher != nil else { return try flush() }
+        if batchHasher == nil { try flush() } else { try awaitWrites() }
+    }
+
+    private func awaitWrites() throws(SystemError) {
         jobs.wait()
         if let failure = results.withLock({ $0.failure }) { throw failure }
     }
@@ -91,6 +114,7 @@ final class ChunkWriter {
             chunks.append((base + UInt64(place.upperBound), digest))
         }
         staged = []
-        if !separatesExtents { try writeback.add(base..<(chunks.last?.end ?? base)) }
+        let end: UInt64 = chunks.last?.end ?? 0
+        if !separatesExtents { try writeback.add(exchange(&writebackEnd, with: end)..<end) }
     }
 }

@@ -11,14 +11,17 @@ import Zstandard
 /// chunkgate divides and hashes the archive itself, so it trusts no other process about the content. Nothing is visible
 /// before `finish`. One user at a time.
 ///
-/// The caller's thread splits the archive, while other threads hash it, and hash and write its chunks.
+/// The caller's thread splits the archive, and other threads write its chunks. With SHA instructions the caller hashes
+/// the archive and the chunks in one pass. Without them the other threads share the hashing.
 final class LayerDraft: StagedDraft, @unchecked Sendable {
     // @unchecked: it has one user at a time.
 
     /// The job that hashes holds this and not the draft, whose files must go as soon as its user releases it.
     private final class ArchiveHash: @unchecked Sendable {
-        // @unchecked: only one job uses it, while `append` waits.
-        var hasher: SHA256 = SHA256()
+        // @unchecked: the draft's user has it, or one job while `append` waits.
+        var hasher: ArchiveHasher
+
+        init(_ hasher: BatchHasher) { self.hasher = ArchiveHasher(hasher) }
     }
 
     /// The digest that the archive must have.
@@ -27,7 +30,8 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
     private let data: File
     private let headers: File
     private var splitter = LayerSplitter()
-    private let archive: ArchiveHash = ArchiveHash()
+    private let archive: ArchiveHash
+    private let interleaves: Bool
     private let jobs: JobGroup = JobGroup(in: helpers)
     private let writer: ChunkWriter
     private let compressor: FrameCompressor
@@ -46,6 +50,8 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
     init(_ layer: Digest, path: String, hasher: BatchHasher) throws(StoreError) {
         self.layer = layer
         self.path = path
+        archive = ArchiveHash(hasher)
+        interleaves = hasher.interleaves
         (data, headers) = try attempt("begin layer \(layer)") { () throws(SystemError) in
             try Directory.removeFlat(path)
             try Directory.create(path, mode: 0o700)
@@ -69,12 +75,14 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
         try DiskFloor.check(data, path, for: bytes.count)
         // The bytes do not change, and outlive the job that reads them.
         nonisolated(unsafe) let shared: UnsafeRawBufferPointer = bytes
-        jobs.add { [archive] in archive.hasher.update(shared) }
+        if !interleaves { jobs.add { [archive] in archive.hasher.update(shared) } }
         // The job reads the caller's memory, so it must be over after an error too.
         defer { jobs.wait() }
         size += UInt64(bytes.count)
         try attempting {
-            try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try writer.add($0) })
+            var unhashed = bytes
+            try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try take($0, along: &unhashed) })
+            if interleaves { archive.hasher.update(unhashed) }
             // The entries are read again from the headers when an image is opened.
             _ = splitter.takeEntries()
             try writer.wait()
@@ -87,6 +95,11 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
         } catch let error as SystemError {
             throw DiskFloor.explain(error, data, path, "write layer \(layer)")
         } catch { throw StoreError(.system, "write layer \(layer): \(error)", errno: EIO) }
+    }
+
+    private func take(_ chunk: UnsafeRawBufferPointer, along unhashed: inout UnsafeRawBufferPointer) throws {
+        guard interleaves else { return try writer.add(chunk) }
+        try writer.write(chunk) { archive.hasher.hash(chunk, along: &unhashed) }
     }
 
     private func take(headers bytes: UnsafeRawBufferPointer) throws {
@@ -107,11 +120,12 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
     /// Ends the archive, and checks its digest. Returns the index of the file data.
     func finish() throws(StoreError) -> ChunkIndex {
         try attempting {
-            try splitter.finish { try writer.add($0) }
+            var unhashed = UnsafeRawBufferPointer(start: nil, count: 0)
+            try splitter.finish { try take($0, along: &unhashed) }
             try writer.finish()
             if !pending.isEmpty { try writeHeaders() }
         }
-        let found = archive.hasher.finalize()
+        let found = archive.hasher.digest
         guard found == layer else {
             throw StoreError(
                 .digestMismatch, "an archive of \(size) bytes hashes to \(found), expected \(layer)", errno: EIO)
