@@ -34,6 +34,7 @@ import Testing
     @Test func aTraceComesBehindReadAheadAndBeforeHydration() throws {
         var limits = FetchLimits()
         limits.speculativeRanges = 1
+        limits.traceRanges = 0
         var scheduler = scheduler(limits)
         let first = try #require(want(&scheduler, 0..<1, .background).first)
         #expect(want(&scheduler, 10..<12, .background).isEmpty)
@@ -45,6 +46,61 @@ import Testing
         let third = try #require(end(&scheduler, second).first)
         #expect(third.chunks == 20..<22 && third.rank == .replay)
         #expect(end(&scheduler, third).map(\.chunks) == [10..<12])
+    }
+
+    /// Requests every other chunk, so that each needs a range of its own.
+    private func replay(
+        _ scheduler: inout FetchScheduler, from source: FetchSource = .registry, at now: Duration = .zero
+    ) -> [RangePlan] {
+        let keys = stride(from: 0, to: 96, by: 2).map(key)
+        let out = scheduler.handle(.want(keys, .replay, repair: false), now: now)
+        return plans(out + scheduler.handle(.located(keys.map { LocatedChunk($0, [source]) }), now: now))
+    }
+
+    @Test(arguments: [false, true]) func shortRangesAreRequestedAtOnce(isReaderBlocked: Bool) {
+        var scheduler = scheduler()
+        if isReaderBlocked { _ = want(&scheduler, 200..<201, .demand) }
+        let trace = replay(&scheduler)
+        #expect(trace.map(\.chunks.lowerBound) == Array(stride(from: 0, to: 32, by: 2)))
+        #expect(end(&scheduler, trace[5]).map(\.chunks) == [32..<33])
+    }
+
+    @Test func aPeerGetsAsManyAsItServes() throws {
+        var scheduler = scheduler()
+        let peer = FetchSource.peer(try #require(NodeName("a")), fetch: false)
+        #expect(replay(&scheduler, from: peer).count == FetchLimits().maxPeerRanges)
+    }
+
+    @Test func readAheadWaitsOnlyForTheUsualSlots() {
+        var scheduler = scheduler()
+        let trace = replay(&scheduler)
+        #expect(want(&scheduler, 200..<202, .readAhead).isEmpty)
+        #expect(end(&scheduler, trace[0]).map(\.rank) == [.readAhead, .replay])
+    }
+
+    /// The bytes per second of the link, and the ranges of 512 KiB that it gets.
+    @Test(arguments: [(2_000_000, 3), (25_000_000, 5), (200_000_000, 16)])
+    func aSlowLinkGetsFewer(rate: Int, expected: Int) throws {
+        var scheduler = scheduler()
+        let first = try #require(want(&scheduler, 200..<208, .readAhead).first)
+        for step in 1...20 {
+            let sample = RangeSample(id: first.id, firstByte: .zero, bytes: rate * step / 4)
+            _ = scheduler.handle(.progress([sample]), now: .milliseconds(250 * step))
+        }
+        _ = end(&scheduler, first)
+        #expect(replay(&scheduler, at: .seconds(5)).count == expected)
+    }
+
+    @Test func aRegistryThatThrottlesOrIsLimitedGetsNoMore() throws {
+        var limits = FetchLimits()
+        limits.maxRegistryRanges = 4
+        var limited = scheduler(limits)
+        #expect(replay(&limited).count == 4)
+
+        var scheduler = scheduler()
+        let trace = replay(&scheduler)
+        _ = scheduler.handle(.throttled(range: trace[0].id), now: .zero)
+        #expect(trace.prefix(9).map { end(&scheduler, $0).count } == [0, 0, 0, 0, 0, 0, 0, 0, 1])
     }
 
     @Test func itsRangesAreShort() {

@@ -47,6 +47,12 @@ package struct FetchLimits: Sendable, Equatable {
     /// Limit of ranges from one peer that are not for readers. A peer serves 12 per node
     /// (`UploadAdmission.Limits.perPeer`), which leaves two for readers.
     package var maxPeerRanges: Int = 10
+    /// An access trace is known demand, and its ranges are mostly short. Whatever the limits above, it may have this many
+    /// at one registry or at all peers, while they have fewer bytes than the link brings in `traceTime`.
+    package var traceRanges: Int = 16
+    package var traceTime: Duration = .milliseconds(100)
+    /// Takes the place of those bytes until the link is measured.
+    package var firstTraceBytes: Int = 8 << 20
     /// Copies within the node.
     package var copies = 32
     /// Bytes that may be requested twice, in percent of the bytes that readers get from peers.

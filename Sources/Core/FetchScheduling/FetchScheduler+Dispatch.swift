@@ -77,18 +77,22 @@ extension FetchScheduler {
     private mutating func nextFromPeers(_ rank: FetchRank) -> ChunkKey? {
         for name in parked[rank.rawValue].keys.sorted() {
             guard let (key, source) = head(of: rank, parkedFor: name) else { continue }
-            if freeSlots(for: rank, atPeer: source) > 0 { return key }
+            if hasSlot(for: rank, atPeer: source) { return key }
         }
         var full: FetchSource?
         while let key = head(of: rank, .peer) {
             guard let state: State = states[key], let source: FetchSource = state.sources.first,
-                let name: NodeName = source.peer, source == full || freeSlots(for: rank, atPeer: source) <= 0
+                let name: NodeName = source.peer, source == full || !hasSlot(for: rank, atPeer: source)
             else { return key }
             full = source
             queues[rank.rawValue][.peer]?.removeFirst()
             parked[rank.rawValue][name, default: []].append((key, state.serial))
         }
         return nil
+    }
+
+    private func hasSlot(for rank: FetchRank, atPeer source: FetchSource) -> Bool {
+        freeSlots(for: rank, atPeer: source) > 0 || hasExtraSlot(for: rank, at: source)
     }
 
     private mutating func head(of rank: FetchRank, parkedFor name: NodeName) -> (ChunkKey, FetchSource)? {
@@ -146,7 +150,8 @@ extension FetchScheduler {
         let lane = SourceLane(source)
         let link: LinkEstimate = estimate(of: source, for: key.blob)
         let slots: Int = freeSlots(for: state.rank, at: source, link)
-        guard slots > 0 || state.rank == .demand && makeSlot(in: lane) else { return false }
+        let isExtra: Bool = slots <= 0 && hasExtraSlot(for: state.rank, at: source)
+        guard slots > 0 || isExtra || state.rank == .demand && makeSlot(in: lane) else { return false }
         if let opens = heldUntil(state.rank, lane, now) {
             rateOpensAt = min(opens, rateOpensAt ?? opens)
             return false
@@ -157,6 +162,7 @@ extension FetchScheduler {
         if source.isParent { sharedUntil = now + Self.sharedTime }
         if lane == .peer { for chunk in chunks { startTimeout(ChunkKey(key.blob, chunk), now) } }
         let id = emitRange(key, states[key] ?? state, source, chunks, layout, now)
+        ranges[id]?.isExtra = isExtra
         for chunk in chunks {
             let member = ChunkKey(key.blob, chunk)
             // Chunks that only come along are not waited for, unless they are in a queue.

@@ -34,7 +34,7 @@ extension FetchScheduler {
             if (range.rank == .demand) == (rank == .demand) { left = (left.ranges - 1, left.bytes - range.bytes) }
             guard range.lane.sharesServer(with: lane) else { continue }
             open.allRanks += 1
-            guard min(range.rank, .readAhead) == group else { continue }
+            guard min(range.rank, .readAhead) == group, range.occupiesSlot(for: rank) else { continue }
             open.server += 1
             if range.lane == lane { open.lane += 1 }
         }
@@ -55,10 +55,36 @@ extension FetchScheduler {
         // Requests to a parent mostly wait for its own download, so its rate says little.
         guard !isParent, rank != .relayed else { return free }
         let limit: Int = max(limits.supplierRanges, estimate(of: MeteredLink.peer(name)).requests)
-        return min(free, limit - openRanges { $0.rank > .relayed && $0.source == source })
+        return min(free, limit - openRanges { $0.rank > .relayed && $0.source == source && $0.occupiesSlot(for: rank) })
+    }
+
+    /// Whether a range of this rank may start without a free slot, because of `FetchLimits.traceRanges`.
+    func hasExtraSlot(for rank: FetchRank, at source: FetchSource) -> Bool {
+        // A parent passes on what it downloads, so more requests would only queue there.
+        guard rank == .replay, limits.adapts, !source.isParent, let link = MeteredLink.all(of: source).first else {
+            return false
+        }
+        let lane = SourceLane(source)
+        let open = ranges.values.filter { !$0.isCancelled && $0.lane.sharesServer(with: lane) }
+        let meter = meters[link] ?? LinkMeter()
+        let hasRoom =
+            if let peer = source.peer {
+                open.count { $0.rank != .demand && $0.source.peer == peer } < limits.maxPeerRanges
+            } else {
+                open.count < min(limits.maxRegistryRanges, meter.tolerated(now: clock))
+            }
+        let measured = estimate(of: link)
+        let time = max(limits.traceTime, measured.distance * 4)
+        let bytes = meter.knowsBandwidth ? Int(measured.bandwidth * (time / .seconds(1))) : limits.firstTraceBytes
+        let traced = open.filter { $0.rank == .replay }
+        return hasRoom && traced.count < limits.traceRanges && traced.reduce(0) { $0 + $1.bytes } < bytes
     }
 
     private func openRanges(where isCounted: (Range) -> Bool) -> Int {
         ranges.values.count { !$0.isCancelled && isCounted($0) }
     }
+}
+
+extension FetchScheduler.Range {
+    fileprivate func occupiesSlot(for rank: FetchRank) -> Bool { !isExtra || rank != .readAhead }
 }

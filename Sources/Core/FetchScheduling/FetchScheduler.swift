@@ -178,6 +178,8 @@ package struct FetchScheduler {
         let bytes: Int
         /// Whether no other range was open when it began.
         let wasAlone: Bool
+        /// Whether only `FetchLimits.traceRanges` let it start. Read-ahead does not wait for it then.
+        var isExtra: Bool = false
         var hasAnswered: Bool = false
         /// Its bytes at the last sample, if it is from a peer.
         var received: Int = 0
