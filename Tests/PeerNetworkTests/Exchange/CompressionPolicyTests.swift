@@ -49,6 +49,14 @@ import Testing
         #expect(efforts == [.fast, .fast, .thorough])
     }
 
+    @Test func whileAPodNeedsTheProcessorsOnlyAFastLinkWithinTheZoneGetsRawChunks() {
+        let requests = [
+            request(.background, link: Self.fast), request(.background, link: Self.gigabit),
+            request(.background, link: Self.fast, isOtherZone: true),
+        ]
+        #expect(requests.map { policy.effort(for: $0, isYielding: true) } == [nil, .fast, .thorough])
+    }
+
     @Test func acrossZonesOnlyABlockedReaderOnAFastLinkGetsRawChunks() {
         let efforts = PeerRank.allCases.map { policy.effort(for: request($0, link: Self.fast, isOtherZone: true)) }
         #expect(efforts == [nil, .thorough, .thorough])
@@ -111,6 +119,36 @@ import Testing
             try parsed([("Chunkd-Accept", "later, zstd"), ("Chunkd-Link-Rate", "-1"), ("Chunkd-Metered", "yes")])
                 == CompressionOffer(linkRate: nil, isOtherZone: false, isReaderBlocked: false))
     }
+}
+
+@Suite struct DeliveryGaugeTests {
+    /// All rates are in MB/s.
+    private func corrected(_ reported: Int?, by samples: [UInt64], bytes: UInt64 = 512 << 10) throws -> Int? {
+        let (peer, other) = (try #require(NodeName("a")), try #require(NodeName("b")))
+        var gauge = DeliveryGauge()
+        for rate in samples { gauge.note(.init(bytes: bytes, rate: rate * 1_000_000), to: peer) }
+        let offer = CompressionOffer(
+            linkRate: reported.map { $0 * 1_000_000 }, isOtherZone: false, isReaderBlocked: false)
+        #expect(gauge.corrected(offer, of: other) == offer)
+        return gauge.corrected(offer, of: peer).linkRate.map { $0 / 1_000_000 }
+    }
+
+    @Test func busyProcessorsDoNotMakeAFastLinkSlow() throws {
+        #expect(try corrected(100, by: [319, 9102, 3, 1107, 517, 7240, 51, 1671]) == 517)
+    }
+
+    @Test func aSlowLinkKeepsItsRate() throws {
+        #expect(try corrected(25, by: [6, 7, 3, 5]) == 25, "connections share the link")
+        #expect(try corrected(25, by: [3000, 23]) == 25, "one response met an idle shaper")
+        #expect(try corrected(25, by: [3000, 3000], bytes: 200_000) == 25, "all fit into its burst")
+        #expect(try corrected(5, by: [3000, 3000]) == 30, "a proxy hides the link")
+    }
+
+    @Test func onlyTheLatestSamplesCount() throws {
+        #expect(try corrected(25, by: Array(repeating: 3000, count: 100) + [20, 20, 20, 20]) == 25)
+    }
+
+    @Test func anUnmeasuredLinkStaysSo() throws { #expect(try corrected(nil, by: [5]) == nil) }
 }
 
 @Suite struct LinkGaugeTests {

@@ -181,6 +181,19 @@ import Zstandard
         await server.stop()
     }
 
+    @Test(arguments: [false, true]) func theKernelCorrectsAClientUnlessUploadsAreLimited(isLimited: Bool) async throws {
+        let server = try await serve(uploads: UploadLimits(bytesPerSecond: isLimited ? 1 << 40 : nil))
+        // Just slow enough for the compressor's assumed speed. Plain responses leave that unmeasured.
+        let busy = CompressionOffer(linkRate: 190_000_000, isOtherZone: false, isReaderBlocked: true)
+        for _ in 0..<8 { _ = try await fetch(nil, from: server, into: Receiver(supplier.sizes)) }
+        let receiver = Receiver(supplier.sizes)
+        _ = try await fetch(busy, from: server, into: receiver)
+        #expect(try receiver.decoded() == supplier.chunks)
+        #expect(receiver.areFrames.contains(true) == isLimited)
+        await client.shutDown()
+        await server.stop()
+    }
+
     @Test func aReadErrorBreaksTheResponseAndIsNoCorruption() async throws {
         let server = try await serve()
         try supplier.file.truncate(to: 400_000)

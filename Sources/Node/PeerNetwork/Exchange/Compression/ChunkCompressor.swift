@@ -33,17 +33,24 @@ package final class ChunkCompressor: Sendable {
     private static let maxSpare: Int = 12
 
     private let policy: Mutex<CompressionPolicy>
+    private let isYielding: @Sendable () -> Bool
     private let work: WorkQueue
     private let spare: Mutex<[Contexts]> = Mutex([])
 
-    package init(processors: Int = Processors.usable) throws(SystemError) {
+    /// - Parameter isYielding: whether a pod on this node needs the CPUs. It is asked once for a request.
+    package init(processors: Int = Processors.usable, isYielding: @escaping @Sendable () -> Bool = { false })
+        throws(SystemError)
+    {
+        self.isYielding = isYielding
         let policy = CompressionPolicy(processors: processors)
         work = try WorkQueue("compress", threads: policy.threads)
         self.policy = Mutex(policy)
     }
 
     func pays(for request: ChunkRequest) -> Bool {
-        policy.withLock { $0.effort(for: request, hasBase: request.deltas != nil) } != nil
+        let isYielding: Bool = request.rank == .background && isYielding()
+        return policy.withLock { $0.effort(for: request, hasBase: request.deltas != nil, isYielding: isYielding) }
+            != nil
     }
 
     /// Compresses a chunk if that pays, and calls `done` once, on any thread. Only a sample is examined on the caller's

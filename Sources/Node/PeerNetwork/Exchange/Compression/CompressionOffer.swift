@@ -9,7 +9,7 @@ package struct CompressionOffer: Sendable, Equatable {
     private static let encoding: String = "zstd"
 
     /// Bytes per second that the client has measured from this server; nil before it has.
-    package let linkRate: Int?
+    package internal(set) var linkRate: Int?
     /// Whether fewer bytes matter more than time.
     package let isMetered: Bool
 

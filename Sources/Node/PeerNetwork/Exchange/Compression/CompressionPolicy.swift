@@ -45,12 +45,13 @@ package struct CompressionPolicy: Sendable {
     private func speed(_ effort: Effort) -> Double { speeds[effort]?.rate ?? effort.assumedSpeed }
 
     /// How hard to compress for a request; nil if it does not pay. A link counts as fast until it is measured.
-    package func effort(for request: ChunkRequest, hasBase: Bool = false) -> Effort? {
+    /// - Parameter isYielding: a pod on this node needs the CPUs more than a fast link within the zone needs fewer bytes.
+    package func effort(for request: ChunkRequest, hasBase: Bool = false, isYielding: Bool = false) -> Effort? {
         guard let offer: CompressionOffer = request.compression else { return nil }
         if hasBase, offer.invitesDeltas(for: request.rank) { return .delta }
         let link: Double = offer.linkRate.map(Double.init) ?? .infinity
         if offer.isMetered || link * Self.thoroughLead < speed(.thorough) { return .thorough }
-        return request.rank == .background || link < speed(.fast) * Self.saving ? .fast : nil
+        return request.rank == .background && !isYielding || link < speed(.fast) * Self.saving ? .fast : nil
     }
 
     /// Admits a chunk of `size` bytes; nil if it should be sent raw. `waited` is the time that the earlier chunks of the

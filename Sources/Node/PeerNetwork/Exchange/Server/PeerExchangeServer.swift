@@ -40,6 +40,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     private let observer: PeerServedObserver
     private let spanIDs: @Sendable () -> SpanID
     private let budget = Mutex(RequestBudget(RequestBudget.Limits()))
+    private let deliveries = Mutex(DeliveryGauge())
     private let start = ContinuousClock.now
 
     /// Time after which an idle connection is closed that carried a mount request. A mounting node asks again within
@@ -89,14 +90,19 @@ package final class PeerExchangeServer: PeerRequestHandler {
             return Self.refusal(error.status, error.reason.rawValue)
         }
         var asked = ActiveRequest(peer: request.peer, call: call, began: began)
+        if let sample = request.delivery { deliveries.withLock { $0.note(sample, to: request.peer) } }
         if case .chunks(var wanted) = call {
+            // The kernel does not see this node's own limits.
+            if let offer = wanted.compression, !uploads.limits.limitsRate {
+                wanted.compression = deliveries.withLock { $0.corrected(offer, of: request.peer) }
+            }
             if let asker = wanted.trace {
                 // The supplier gets the span of this answer as the asking span.
                 asked.parent = asker.span
                 wanted.trace = TraceContext(trace: asker.trace, span: spanIDs())
-                call = .chunks(wanted)
-                asked.call = call
             }
+            call = .chunks(wanted)
+            asked.call = call
         }
         return await respond(to: request, call, asked)
     }

@@ -17,6 +17,8 @@ package struct UploadLimits: Sendable, Equatable {
         self.bytesPerSecond = bytesPerSecond
         self.bytesPerSecondPerPeer = bytesPerSecondPerPeer
     }
+
+    var limitsRate: Bool { bytesPerSecond != nil || bytesPerSecondPerPeer != nil }
 }
 
 /// Decides which answer sends next: slots first, then bytes; on demand before ahead before background; peers in turn.

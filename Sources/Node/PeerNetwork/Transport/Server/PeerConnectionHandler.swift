@@ -55,6 +55,7 @@ final class PeerConnectionHandler: ChannelInboundHandler {
     /// The node that the connection belongs to; nil before the end of the handshake.
     private var peer: NodeName?
     private var isPumping = false
+    private var deliveries = DeliveryMeter()
 
     init(
         handshake: PeerHandshake, connections: PeerConnections, handler: any PeerRequestHandler,
@@ -168,7 +169,8 @@ final class PeerConnectionHandler: ChannelInboundHandler {
         let this = NIOLoopBound(self, eventLoop: loop)
         let request = PeerRequest(
             peer: peer, method: head.method.rawValue, target: head.uri,
-            headers: head.headers.map { (name: $0.name, value: $0.value) }, body: body)
+            headers: head.headers.map { (name: $0.name, value: $0.value) }, body: body,
+            delivery: deliveries.sample(context.channel))
         setDeadline(limits.answerTimeout)
         connections.note(context.channel, isWaiting: false)
         let work: @Sendable () async -> Void = {

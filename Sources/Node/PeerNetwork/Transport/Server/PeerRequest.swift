@@ -10,6 +10,8 @@ package struct PeerRequest: Sendable {
     package let target: String
     package let headers: [(name: String, value: String)]
     package let body: [UInt8]
+    /// How the previous response on this connection was delivered.
+    package var delivery: DeliveryGauge.Sample?
 
     /// The value of the first header field with this name, without regard to case. `name` must be in lower case.
     package func header(_ name: String) -> String? {
