@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import FetchScheduling
 import ImageState
 import Integrity
 import LinuxSystem
@@ -39,9 +40,22 @@ import Testing
     private let rig: IndexRig
     private let indexer = Indexer()
     private let offers: IndexOffers
+    /// The node as `OptionalWork` sees it. Each look at the clock advances that by `step`.
+    private let node = Monitor<(now: Duration, step: Duration, idleProcessors: Int, looks: Int)>(
+        (.zero, .milliseconds(100), 2, 0))
 
     init() throws {
-        rig = try IndexRig()
+        let work = OptionalWork(
+            processors: 2,
+            now: { [node] in
+                node.withLock { node in
+                    node.looks += 1
+                    node.now += node.step
+                    return node.now
+                }
+            },
+            usage: { [node] in node.withLock { YieldRule.Usage(idle: $0.now * $0.idleProcessors, own: .zero) } })
+        rig = try IndexRig(optionalWork: work)
         offers = IndexOffers(indexer: IndexerClient(indexer), spools: rig.spools, puller: rig.puller, node: rig.node)
     }
 
@@ -77,15 +91,15 @@ import Testing
     }
 
     @Test func aRunningDownloadIsUploadedUnderItsKeyAndGivenUpWhenItEnds() async throws {
-        let manifest: ResolvedManifest = try image(in: "app", layers: [1 << 30, 64 << 20, 32 << 20, 8 << 20])
+        let manifest: ResolvedManifest = try image(in: "app", layers: [1 << 30, 64 << 20, 8 << 20, 6 << 20])
         let layers: [OCIImage.Layer] = manifest.allLayers
-        // The largest has no piece, the second comes from another repository, and the last is too small.
+        // The largest has no piece, the second comes from another repository, and the last waits for the third.
         let spools: [LayerSpool] = try layers.indices.map {
             beginDownload(of: layers[$0], from: $0 == 1 ? try Reference("registry.test/other:1") : manifest.reference)
         }
         let downloads = Dictionary(uniqueKeysWithValues: spools.map { ($0.table.blob.digest, $0) })
         let following = Task { [offers] in try await offers.follow(downloads, of: manifest) }
-        for number in [1, 3, 2] { try await addFirstPiece(to: spools[number]) }
+        for number in [1, 2, 3] { try await addFirstPiece(to: spools[number]) }
         #expect(await Wait.eventually(.seconds(30)) { indexer.uploaded.withLock { $0 } == Int(LayerPieces.size) })
         following.cancel()
         for spool in spools { spool.end() }
@@ -94,6 +108,40 @@ import Testing
         #expect(sent.allSatisfy { $0.image == spools[2].key.indexerID && $0.isOfLayer == true })
         #expect(sent.flatMap(\.layers).map(\.layer.digest) == [layers[2].diffID, layers[2].diffID])
         #expect(sent.flatMap(\.layers).map(\.canUpload) == [true, false])
+    }
+
+    @Test(arguments: ["idle CPUs", "a slow disk", "the pod's start"])
+    func onABusyNodeAnOfferWaitsFor(event: String) async throws {
+        defer { offers.stop() }
+        node.withLock { ($0.step, $0.idleProcessors) = (.zero, 0) }
+        let manifest = try image(in: "app", layers: [8 << 20])
+        let spool = beginDownload(of: manifest.allLayers[0], from: manifest.reference)
+        defer { spool.end() }
+        try await addFirstPiece(to: spool)
+        rig.node.fetchQueue.optionalWork.noteAwaitedWork()
+        let following = Task { [offers] in
+            if event == "the pod's start" { return offers.begin(manifest) }
+            try await offers.follow([spool.table.blob.digest: spool], of: manifest)
+        }
+        defer { following.cancel() }
+        #expect(await Wait.eventually(.seconds(30)) { node.withLock { $0.looks } >= 6 })
+        #expect(indexer.offers.withLock { $0.isEmpty })
+        switch event {
+        case "idle CPUs": node.withLock { ($0.now, $0.idleProcessors) = (YieldRule.interval, 2) }
+        case "a slow disk": spool.noteSlowDisk()
+        default: node.withLock { $0.now = .seconds(3) }
+        }
+        #expect(await Wait.eventually(.seconds(30)) { !indexer.offers.withLock { $0.isEmpty } })
+    }
+
+    @Test(arguments: DownloadPriority.allCases) func onlyAPodsPullHoldsOffersBack(priority: DownloadPriority)
+        async throws
+    {
+        let notes = Monitor<Int>(0)
+        let engine = DownloadEngine(hasWaitingReaders: { false }, onAwaitedWork: { notes.withLock { $0 += 1 } })
+        let layer = SHA256.hash([1])
+        try await engine.pulling([layer], at: priority) { _ = try await engine.admitPiece(of: layer, at: .preheat) }
+        #expect(notes.withLock { $0 } == (priority == .demand ? 2 : 0), "one for the piece, and one for the end")
     }
 
     @Test func aStalledRepositoryLeavesHalfOfTheOffers() async throws {

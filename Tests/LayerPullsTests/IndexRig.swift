@@ -18,7 +18,7 @@ struct IndexRig {
     private let directory: TemporaryDirectory
 
     /// - Parameter host: a registry that speaks plain HTTP.
-    init(registry host: String = "registry.test") throws {
+    init(registry host: String = "registry.test", optionalWork: OptionalWork = OptionalWork()) throws {
         directory = try TemporaryDirectory(prefix: "chunkd-indexes")
         let logger = Logger(label: "test") { _ in SwiftLogNoOpLogHandler() }
         let work = try WorkQueue("test", threads: 1)
@@ -28,7 +28,8 @@ struct IndexRig {
         node = ImageDependencies(
             registry: RegistryClient(
                 configuration: RegistryConfiguration(hosts: [host: HostConfiguration(usesPlainHTTP: true)])),
-            gate: gate, fetchQueue: FetchEventQueue(), catalogue: try Catalogue(path: directory.path + "/catalogue"),
+            gate: gate, fetchQueue: FetchEventQueue(optionalWork: optionalWork),
+            catalogue: try Catalogue(path: directory.path + "/catalogue"),
             content: try ContentStore(directory: directory.path + "/content"), disk: work, metrics: AgentMetrics(),
             logger: logger, cluster: nil)
         puller = LayerPuller(

@@ -318,13 +318,14 @@ package final class ClusterNode: Sendable {
         // These threads only wait for the disk, which is fastest with several requests at once.
         let disk: WorkQueue = try WorkQueue("peer-disk", threads: max(8, Processors.usable))
         let uploads = UploadThrottle(Self.uploadLimits(dependencies.settings), loop: group.next())
+        let compressor = try ChunkCompressor { [work = dependencies.fetchQueue.optionalWork] in work.mustWait }
         let exchange = PeerExchangeServer(
             PeerExchangeServer.Dependencies(
                 chunks: responder, gossip: gossip, mount: trackers, complaints: responder, reports: responder,
                 retention: dependencies.settings.retainBytes > 0 || dependencies.settings.trustsHolders
                     ? retention : nil),
             uploads: uploads,
-            disk: disk, compressor: try ChunkCompressor(), spanIDs: { [spans = dependencies.spans] in spans.spanID() },
+            disk: disk, compressor: compressor, spanIDs: { [spans = dependencies.spans] in spans.spanID() },
             observer: { [responder] in responder.noteServed($0) })
         gossip.exchange.withLock { $0 = exchange }
         let limits = PeerServerLimits(descriptors: DescriptorLimit.current)

@@ -16,10 +16,16 @@ package final class DownloadEngine: Sendable {
     private let state = Mutex(DownloadQueue())
     private let changes = Signal()
     private let hasWaitingReaders: @Sendable () async -> Bool
+    private let onAwaitedWork: @Sendable () -> Void
     private let maxDelay: Duration
 
     /// - Parameter maxDelay: limit of one piece's wait, so that a pull that hangs does not stop all others.
-    package init(maxDelay: Duration = .seconds(10), hasWaitingReaders: @escaping @Sendable () async -> Bool) {
+    /// - Parameter onAwaitedWork: is called whenever a download for a pod or a mount advances.
+    package init(
+        maxDelay: Duration = .seconds(10), hasWaitingReaders: @escaping @Sendable () async -> Bool,
+        onAwaitedWork: @escaping @Sendable () -> Void = {}
+    ) {
+        self.onAwaitedWork = onAwaitedWork
         self.maxDelay = maxDelay
         self.hasWaitingReaders = hasWaitingReaders
     }
@@ -33,6 +39,7 @@ package final class DownloadEngine: Sendable {
         update { $0.join(layers, at: priority) }
         defer { update { $0.leave(layers, at: priority) } }
         try await body()
+        if !priority.isBackground { onAwaitedWork() }
     }
 
     /// Whether the download would start at once.
@@ -62,6 +69,7 @@ package final class DownloadEngine: Sendable {
         let deadline: ContinuousClock.Instant = .now + maxDelay
         while true {
             let priority: DownloadPriority = queue.priority(of: layer, atLeast: own)
+            if !priority.isBackground { onAwaitedWork() }
             guard priority.isBackground, ContinuousClock.now < deadline else { return priority }
             if priority == .prefetch || !queue.delaysPreheating, await !hasWaitingReaders() { return priority }
             try await Task.sleep(for: Self.pollInterval)

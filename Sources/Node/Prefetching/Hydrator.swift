@@ -55,12 +55,15 @@ package final class Hydrator {
         if let job: UInt64 = jobs.removeValue(forKey: digest) { fetchQueue.post(.stopBulk(job)) }
     }
 
-    /// Brings the hydration of an image forward, since a container depends on its sources until it is complete.
+    /// Brings the hydration of an image forward, since a container depends on its sources until it is complete. Until
+    /// that container has started, optional work yields to it.
     package func hasten(_ digest: Digest) {
+        fetchQueue.optionalWork.noteAwaitedWork()
         if let job: UInt64 = jobs[digest] { fetchQueue.post(.hasten(job, settings.containerDelay)) }
     }
 
     package func noteRequestedForContainers(_ digest: Digest) {
+        fetchQueue.optionalWork.noteAwaitedWork()
         requestedForContainers =
             requestedForContainers.filter { $0 != digest }.suffix(Self.maxRequestedForContainers) + [digest]
     }

@@ -381,6 +381,32 @@ import Zstandard
         #expect(first == expected)
     }
 
+    @Test(arguments: [
+        (BulkJob.Kind.hydration, 1, true), (.retention, 0, true), (.hydration, 0, false), (.prefetch, 0, false),
+        (.replay, 0, false),
+    ])
+    mutating func onlyOptionalJobsYieldToAnotherPod(kind: BulkJob.Kind, delay: Int, yields: Bool) throws {
+        let blob = try addBlob(1)
+        let now = Monitor<Duration>(.zero)
+        let work = OptionalWork(processors: 2, now: { now.withLock { $0 } }, usage: { nil })
+        work.noteAwaitedWork()
+        var bulk = BulkJobs(hydrationRate: nil, optionalWork: work, metrics: metrics)
+        bulk.start(
+            .init(id: 1, kind: kind, portions: [.init(blobTable[blob].key)], delay: .seconds(delay)), &blobTable,
+            now: .zero)
+        // The pacer rests during the first call that reaches it.
+        let isHeld = (1...2).allSatisfy { second in
+            bulk.batch(of: 0, blobTable, scheduler, Recordings(), now: .seconds(second)) == nil
+        }
+        #expect(isHeld == yields)
+        guard yields else { return }
+        now.withLock { $0 = .seconds(3) }
+        let begins = (3...4).contains {
+            bulk.batch(of: 0, blobTable, scheduler, Recordings(), now: .seconds($0)) != nil
+        }
+        #expect(begins)
+    }
+
     @Test mutating func aLearnedTraceLimitsReadAheadUntilItProvesWrong() throws {
         let blob = try addBlob(1)
         var bulk = BulkJobs(hydrationRate: nil, metrics: metrics)

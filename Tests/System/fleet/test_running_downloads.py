@@ -10,7 +10,7 @@ from rig.fleet import metric
 from .scene import MEBIBYTE, SAMPLE, equal
 
 PIECE = 4 * MEBIBYTE
-# Large enough for an upload during the download. Its last piece can be held for over a minute.
+# Its last piece can be held for over a minute.
 UPLOADED_SIZE = 33 * MEBIBYTE
 LAZY, PULLED = (f'chunkd_layers_total{{result="{result}"}}' for result in ("lazy", "pulled"))
 

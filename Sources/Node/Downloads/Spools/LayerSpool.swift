@@ -95,6 +95,8 @@ package final class LayerSpool: PieceStore, PartProvider {
     /// Whether a peer is known to have all pieces.
     package var isCompleteOnPeer: Bool { source.peers?.knowsCompleteCopy(of: parts.id) == true }
     package var isOfMirror: Bool { source.isForMirror }
+    /// Whether writing the pieces delays the pull. An upload lets them bypass the disk.
+    package var isDiskSlow: Bool { state.withLock { $0.isDiskSlow } }
     var hasGaps: Bool { state.withLock { !$0.gaps.isEmpty } }
 
     package func isOf(_ blob: Digest, in repository: Reference) -> Bool {

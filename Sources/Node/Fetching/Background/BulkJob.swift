@@ -56,6 +56,8 @@ package struct BulkJob {
     let portions: [(blob: BlobID, chunks: Range<Int>?)]
     /// The job does nothing before this time.
     var notBefore: Duration
+    /// False for a hydration that begins at once, because its image needs it.
+    var isOptional: Bool = true
     /// The time at which a hydration stops yielding to a starting program; nil until it first does.
     var yieldsUntil: Duration?
     /// Next chunk to look at: the `offset`-th of a portion.
@@ -75,7 +77,7 @@ package struct BulkJob {
 
     /// Whether a program is still starting from these blobs.
     mutating func yieldsToStart(_ blobTable: FetchBlobTable, now: Duration) -> Bool {
-        if let end: Duration = yieldsUntil, now >= end { return false }
+        guard isOptional, now < yieldsUntil ?? now + Self.start.longest else { return false }
         let accesses: [Duration] = portions.compactMap { blobTable[$0.blob].lastAccess }
         guard let last: Duration = accesses.max(), now - last < Self.start.quiet else { return false }
         yieldsUntil = yieldsUntil ?? now + Self.start.longest

@@ -30,9 +30,14 @@ struct BulkJobs {
     var usesIdleDisk: Bool = false
     private var watchedCounters: DiskCounters? { usesIdleDisk ? diskCounters : nil }
     private var lastHydrated: ChunkKey?
+    private let optionalWork: OptionalWork
     private let metrics: AgentMetrics
 
-    init(hydrationRate: UInt64?, stateDirectory: String? = nil, metrics: AgentMetrics) {
+    init(
+        hydrationRate: UInt64?, stateDirectory: String? = nil, optionalWork: OptionalWork = OptionalWork(),
+        metrics: AgentMetrics
+    ) {
+        self.optionalWork = optionalWork
         diskCounters = stateDirectory.flatMap { try? DiskCounters(below: $0) }
         pacer = HydrationPacer(bytesPerSecond: hydrationRate, largestChunk: Limits.maxChunkSize)
         self.hydrationRate = hydrationRate
@@ -71,7 +76,7 @@ struct BulkJobs {
         let job = BulkJob(
             id: request.id, kind: request.kind,
             portions: request.portions.map { (blobTable.id(of: $0.blob), $0.chunks) },
-            notBefore: now + request.delay, yieldsUntil: request.delay == .zero ? now : nil, progress: request.progress,
+            notBefore: now + request.delay, isOptional: request.delay != .zero, progress: request.progress,
             completion: request.completion)
         jobs.append(job)
         // The chunks of a trace start no read-ahead. The trace itself names the chunks that follow.
@@ -192,6 +197,7 @@ struct BulkJobs {
         {
             return nil
         }
+        if kind == .retention, optionalWork.mustWait { return nil }
         var bytes = Int.max
         if kind == .hydration {
             guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
@@ -199,10 +205,11 @@ struct BulkJobs {
                 return nil
             }
             if disk.isBehind(now: now) { return nil }
-            // A starting program needs the CPUs and the link, except while it waits for a distant source.
+            // A starting program needs the link, except while it waits for a distant source.
             if jobs[number].yieldsToStart(blobTable, now: now), !link.isFar || scheduler.urgentDemand == 0 {
                 return nil
             }
+            if jobs[number].isOptional, optionalWork.mustWait { return nil }
             // Images are hydrated one after the other, rather than a little of each.
             guard scheduler.pendingBackground < window else { return nil }
             // A distant link is idle while readers wait, unless their read-ahead fills it.

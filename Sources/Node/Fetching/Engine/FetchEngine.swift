@@ -113,7 +113,8 @@ package final class FetchEngine {
         misses = MissTracker(recorder: spans, metrics: metrics, logger: logger)
         heartbeat = EngineHeartbeat(deadline: settings.limits.deadline)
         bulk = BulkJobs(
-            hydrationRate: settings.hydrationRate, stateDirectory: settings.stateDirectory, metrics: metrics)
+            hydrationRate: settings.hydrationRate, stateDirectory: settings.stateDirectory,
+            optionalWork: fetchQueue.optionalWork, metrics: metrics)
         bulk.usesIdleDisk = settings.usesIdleDisk
     }
 
@@ -290,6 +291,7 @@ package final class FetchEngine {
         guard let id = blobTable.id(ofHandle: handle) else { return parkUntilAttached(chunk, handle: handle) }
         let key = ChunkKey(id, chunk)
         blobTable.noteAccess(key, isMiss: true, now: now)
+        fetchQueue.optionalWork.noteAwaitedWork()
         recordings.noteAccess(key)
         switch blobTable[id].registration {
         case .refused: fail(key, .unknownBlob)

@@ -76,7 +76,13 @@ package final class FetchEventQueue: Sendable {
     package let notices: AsyncStream<Notice>
     let publisher: AsyncStream<Notice>.Continuation
 
-    package init() { (notices, publisher) = AsyncStream.makeStream(of: Notice.self) }
+    /// The engine shares it with full pulls and with the server for peers.
+    package let optionalWork: OptionalWork
+
+    package init(optionalWork: OptionalWork = OptionalWork()) {
+        self.optionalWork = optionalWork
+        (notices, publisher) = AsyncStream.makeStream(of: Notice.self)
+    }
 
     /// Sends a message. Never blocks. Messages of all kinds are handled in the order in which they were posted.
     func post(_ message: GateMessage) { _ = accepts(.gate(message)) }

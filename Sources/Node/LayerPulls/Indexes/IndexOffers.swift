@@ -18,7 +18,8 @@ import Synchronization
 import Telemetry
 
 /// Offers the layers that this node has to the cluster's indexer, and uploads those that it asks for:
-/// docs/internals/formats/lazy.md, "The cluster store". No pull waits for this. Thread-safe.
+/// docs/internals/formats/lazy.md, "The cluster store". No pull waits for this, and it waits as `YieldRule` decides before
+/// each offer. An upload that has begun does not pause, since it holds one of the indexer's slots. Thread-safe.
 package final class IndexOffers: Sendable {
     enum Outcome { case finished, advanced, waiting }
 
@@ -32,8 +33,6 @@ package final class IndexOffers: Sendable {
     static let maxAttempts: Int = 4
     /// Limit of images that are offered at once. Further ones are left to later pulls.
     private static let maxOffers: Int = 256
-    /// Least size of a layer that is uploaded during its pull. A smaller one is indexed in about a second.
-    private static let minEarlySize: UInt64 = 32 << 20
 
     private let indexer: IndexerClient
     private let spools: SpoolTable
@@ -47,22 +46,27 @@ package final class IndexOffers: Sendable {
     private let layerOffers: SingleFlight<Digest, Void> = SingleFlight()
     /// An upgraded node offers all its layers, a few at a time.
     private let layerSemaphore = KeyedSemaphore(each: 4, all: 8)
+    private var optionalWork: OptionalWork { node.fetchQueue.optionalWork }
     private let isStopped: Mutex<Bool> = Mutex(false)
 
     package init(indexer: IndexerClient, spools: SpoolTable, puller: LayerPuller, node: ImageDependencies) {
         (self.indexer, self.spools, self.puller, self.node) = (indexer, spools, puller, node)
     }
 
-    /// Uploads the large layers of a running pull under their keys, one at a time. Of those whose first piece has arrived,
+    /// Uploads the layers of a running pull under their keys, one at a time. Of those whose first piece has arrived,
     /// the largest goes first. The pull cancels this call when it ends, which lets the running upload finish.
     /// - Parameter downloads: by the digest of the compressed layer.
     package func follow(_ downloads: [Digest: LayerSpool], of manifest: ResolvedManifest) async throws {
         let source: PieceSource = source(of: manifest)
         var pending: [(layer: OCIImage.Layer, spool: LayerSpool)] = manifest.missingDiffIDs
-            .filter { $0.descriptor.size >= Self.minEarlySize }.sorted { $0.descriptor.size > $1.descriptor.size }
+            .sorted { $0.descriptor.size > $1.descriptor.size }
             .compactMap { layer in downloads[layer.descriptor.digest].map { (layer, $0) } }
             .filter { $0.spool.isOf($0.layer.descriptor.digest, in: source.origin) }
         while !pending.isEmpty {
+            // Before the first piece, the CPUs are idle on any node.
+            _ = try await spools.firstToBegin(of: pending.map(\.spool))
+            if !source.priority.isBackground { optionalWork.noteAwaitedWork() }
+            try await optionalWork.waitForTurn { pending.contains(where: \.spool.isDiskSlow) }
             let (layer, spool) = pending.remove(at: try await spools.firstToBegin(of: pending.map(\.spool)))
             // A second offer under a key would abandon the upload of the first.
             guard layerOffers.running[spool.key.name] == nil, !isStopped.withLock({ $0 }) else { continue }
@@ -183,6 +187,7 @@ package final class IndexOffers: Sendable {
         var hasFailed: Bool = false
         while deadline.map({ .now < $0 }) ?? true, !Task.isCancelled {
             do {
+                try await optionalWork.waitForTurn()
                 let outcome: Outcome = try await step(firstAnswer.map { .now > $0 + Self.downloadDelay } ?? false)
                 if subject == .model { deadline = nil }
                 if firstAnswer == nil {

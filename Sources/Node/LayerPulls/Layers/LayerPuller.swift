@@ -83,7 +83,9 @@ package struct LayerPuller: Sendable {
         var fetcher = PieceFetcher(registry, meter: meter)
         fetcher.silence = SilenceWatch(limit: Self.silenceLimit)
         self.fetcher = fetcher
-        engine = DownloadEngine { await fetchQueue?.hasWaitingReaders() ?? false }
+        engine = DownloadEngine(
+            hasWaitingReaders: { await fetchQueue?.hasWaitingReaders() ?? false },
+            onAwaitedWork: { fetchQueue?.optionalWork.noteAwaitedWork() })
         stalls = StalledDownloads(logger: logger)
         self.gate = gate
         self.layers = layers
