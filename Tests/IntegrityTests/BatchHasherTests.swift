@@ -4,7 +4,7 @@ import Testing
 
 /// Every implementation that this CPU can run, against libcrypto.
 @Suite struct BatchHasherTests {
-    private static let hashers = [BatchHasher.single] + BatchHasher.vectorized
+    private static let hashers = [BatchHasher.single, .fastest] + BatchHasher.vectorized
 
     /// Its period is a prime, so that no two chunks are alike.
     private static let data: [UInt8] = {

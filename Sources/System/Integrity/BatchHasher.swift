@@ -30,14 +30,15 @@ package struct BatchHasher: Sendable {
     private let kernel: hash_lanes_kernel?
     private(set) var pair: hash_pair_kernel?
 
-    /// The number of chunks that are hashed at once.
+    /// The number of chunks that are hashed at once in vector lanes; 1 without those.
     package var width: Int { kernel == nil ? 1 : Int(HASH_LANES) }
 
-    /// Whether an `ArchiveHasher` hashes an archive and its chunks at once.
+    /// Whether two messages are hashed at once with SHA instructions: see `ArchiveHasher`.
     package var interleaves: Bool { pair != nil }
 
     /// The same as `ChunkIndex.Entry.hash` for each chunk.
     package func hash(_ chunks: [Chunk]) -> [Digest] {
+        if let pair, chunks.count > 1 { return finish(chunks.map { Lane($0.bytes, $0.entry) }, inPairs: pair) }
         guard let kernel, chunks.count >= Self.fewestLanes else { return chunks.map { $0.entry.hash($0.bytes) } }
         return finish(chunks.map { Lane($0.bytes, $0.entry) }, with: kernel)
     }
@@ -64,6 +65,24 @@ package struct BatchHasher: Sendable {
             for (place, number) in busy.enumerated() {
                 lanes[number].advance(by: blocks, to: Array(states[8 * place..<8 * place + 8]))
             }
+        }
+        return lanes.map { $0.finish() }
+    }
+
+    private func finish(_ begun: [Lane], inPairs kernel: hash_pair_kernel) -> [Digest] {
+        var lanes = begun
+        // The shortest go last, so that little is left without a partner.
+        let order = lanes.indices.sorted { lanes[$0].blocks > lanes[$1].blocks }
+        var open = order[0]
+        for next in order.dropFirst() {
+            let blocks = min(lanes[open].blocks, lanes[next].blocks)
+            if let first = lanes[open].rest.baseAddress, let second = lanes[next].rest.baseAddress {
+                var (firstState, secondState) = (lanes[open].state, lanes[next].state)
+                kernel(&firstState, first, &secondState, second, blocks)
+                lanes[open].advance(by: blocks, to: firstState)
+                lanes[next].advance(by: blocks, to: secondState)
+            }
+            if lanes[open].blocks == 0 { open = next }
         }
         return lanes.map { $0.finish() }
     }

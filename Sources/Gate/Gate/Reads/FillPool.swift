@@ -47,9 +47,10 @@ final class FillPool: Sendable {
         let threads: Int = max(2, min(Processors.usable, Self.maxBufferBytes / size))
         pool = WorkerPool("fill", threads: 2...threads, capacity: Self.maxJobs, bufferSize: size)
         // More chunks than lanes keep the lanes busy although sizes differ.
+        let batchCount: Int = hasher.width > 1 ? 2 * hasher.width : hasher.interleaves ? 4 : 1
         batches = (
             JobBatches(in: pool, isUrgent: true, maxCount: hasher.width),
-            JobBatches(in: pool, isUrgent: false, maxCount: hasher.width > 1 ? 2 * hasher.width : 1)
+            JobBatches(in: pool, isUrgent: false, maxCount: batchCount)
         )
         self.blobs = blobs
         self.counters = counters
