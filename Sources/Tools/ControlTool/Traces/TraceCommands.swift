@@ -31,11 +31,13 @@ struct TraceRecordCommand: AsyncParsableCommand {
               chunkctl trace record registry.example/app:1 --for 2m
               chunkctl trace record registry.example/app:1 -f start.trace \\
                 -- /mnt/app/bin/app --self-test
+              chunkctl trace record registry.example/app:1 --attach \\
+                -- docker run --rm registry.example/app:1 --self-test
 
             The image need not be mounted yet. Read-ahead, hydration and replay are off for it while recording, so \
             that each first read is seen. Earlier reads cannot be recorded: preferably use a node that never had the \
             image. Stops when COMMAND exits, after --for, or with Ctrl-C, whichever comes first; COMMAND then gets \
-            SIGTERM. Exits 1 when COMMAND fails; the trace is still written.
+            SIGTERM. Exits 1 when COMMAND fails; the trace is still written, but not attached.
             """)
 
     @Argument(help: "Image: HOST[:PORT]/NAME[:TAG][@DIGEST].", completion: .images)
@@ -51,13 +53,20 @@ struct TraceRecordCommand: AsyncParsableCommand {
     )
     var file: String?
 
+    @Flag(help: "Also push the trace, as chunkctl trace attach does.")
+    var attach = false
+
     @Argument(parsing: .postTerminator, help: "After --: the command to run while recording.")
     var command: [String] = []
 
+    @OptionGroup var registry: RegistryOptions
     @OptionGroup var common: CommonOptions
 
     func validate() throws {
         _ = try duration()
+        if !attach, registry.plainHTTP || registry.insecure || registry.authfile != nil {
+            throw ValidationError("--plain-http, --insecure and --authfile need --attach: the agent does the recording")
+        }
         if file == "-", common.output == .json {
             throw ValidationError("--file - and -o json both print to standard output")
         }
@@ -75,6 +84,7 @@ struct TraceRecordCommand: AsyncParsableCommand {
         let path = try file ?? Self.fileName(Reference(reference))
         let destination = try OutputFile(path)
         let client = try common.client()
+        let pusher = attach ? try registry.client(common.connection, for: reference) : nil
         let progress = ProgressLine(command.isEmpty ? common.output : .json)
         defer { progress.end() }
         let request = TraceRequest(reference: reference)
@@ -98,9 +108,19 @@ struct TraceRecordCommand: AsyncParsableCommand {
         let reply = try await recording.value
         progress.end()
         try destination.write(reply.trace)
-        try show(reply, path, status)
+        var output = TraceRecordOutput(reply, file: path, commandStatus: status)
+        var text = TraceText.recorded(output)
+        // The trace of a start that has failed would replace a good one.
+        if let pusher, status ?? 0 == 0 {
+            let trace = try AccessTrace(decoding: Array(reply.trace.utf8))
+            let attached = try await TraceAttachCommand.attach(trace, to: reference, pusher)
+            output.artifactDigest = attached.artifactDigest
+            text += "\n" + TraceText.attached(attached, trace)
+        }
+        if path == "-" { Console.note(text) } else { try Console.show(output, as: common.output) { text } }
         if let status, status != 0 {
-            throw ToolError("command", "\(command[0]) exited with status \(status); the trace was written")
+            let outcome = attach ? "written, but not attached" : "written"
+            throw ToolError("command", "\(command[0]) exited with status \(status); the trace was \(outcome)")
         }
     }
 
@@ -139,13 +159,6 @@ struct TraceRecordCommand: AsyncParsableCommand {
     static func fileName(_ reference: Reference) -> String {
         (reference.repository.split(separator: "/").last.map(String.init) ?? "image") + ".trace"
     }
-
-    private func show(_ reply: TraceReply, _ path: String, _ status: Int32?) throws {
-        let output = TraceRecordOutput(reply, file: path, commandStatus: status)
-        let text = TraceText.recorded(output)
-        if path == "-" { return Console.note(text) }
-        try Console.show(output, as: common.output) { text }
-    }
 }
 
 struct TraceAttachCommand: AsyncParsableCommand {
@@ -170,20 +183,25 @@ struct TraceAttachCommand: AsyncParsableCommand {
 
     func run() async throws {
         let trace = try TraceFile.read(file)
+        let output = try await Self.attach(trace, to: reference, try registry.client(common.connection, for: reference))
+        try Console.show(output, as: common.output) { TraceText.attached(output, trace) }
+    }
+
+    static func attach(_ trace: AccessTrace, to reference: String, _ client: RegistryClient) async throws
+        -> TraceAttachOutput
+    {
         let target = try Reference(reference)
-        let client = try registry.client(common.connection, for: reference)
         let image = try await Self.image(trace.image, target, client)
         try trace.check(image: trace.image, blobs: try TraceFiles.blobs(of: image.manifest, image.bytes))
         let attached = try await client.attach(
             trace.encoded(), artifactType: AccessTrace.mediaType,
             annotations: [RegistryClient.createdAnnotation: UTCTime.text(unixSeconds: Double(time(nil)))],
             to: image.descriptor, in: target)
-        let output = TraceAttachOutput(
+        return TraceAttachOutput(
             reference: reference, manifestDigest: trace.image, artifactDigest: attached.manifest.digest,
             listedBy: attached.isListedByRegistry ? "registry" : "tag",
             tag: attached.isListedByRegistry ? nil : RegistryClient.referrersTag(of: trace.image),
             replaced: attached.replaced)
-        try Console.show(output, as: common.output) { TraceText.attached(output, trace) }
     }
 
     /// The manifest with this digest: the one that the reference names, or one in the index that it names.

@@ -17,6 +17,8 @@ struct TraceRecordOutput: Encodable {
     var seconds: Double
     /// The exit status of COMMAND. Nil without a command, and when it did not exit on its own.
     var commandStatus: Int32?
+    /// The trace's manifest in the registry. Nil unless it was attached.
+    var artifactDigest: Digest?
 
     init(_ reply: TraceReply, file: String, commandStatus: Int32?) {
         reference = reply.reference
