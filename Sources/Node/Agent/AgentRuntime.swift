@@ -174,11 +174,17 @@ package final class AgentRuntime: Sendable {
             dependencies, settings: settings, indexes: indexes, layers: layers, puller: puller, spools: spools,
             sharing: sharing, offers: indexOffers, readDeadline: fetching.limits.readerDeadline,
             shrinkMirror: { [mirror] in await mirror?.shrinkCache(by: $0, unusedFor: $1) ?? 0 })
-        mirror?.onPull { [registry, pulls = images.pulls] pull in
-            if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
-            await pulls.noteMirrored(
-                pull.image, document: pull.document, by: pull.client, hasCredential: pull.credential != nil)
-        }
+        mirror?.report(
+            to: MirrorObserver(
+                isNew: { [pulls = images.pulls] in await pulls.isNew($0) },
+                notify: { [registry, pulls = images.pulls] pull in
+                    if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
+                    await pulls.noteMirrored(
+                        pull.image, document: pull.document, by: pull.client, hasCredential: pull.credential != nil)
+                },
+                onConfigRequest: { [containers = images.containers] in
+                    await containers.anticipatePull(of: $0, manifest: $1)
+                }))
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
         hubServer = settings.hub.listen.map { [images] in HubServer($0, images) }

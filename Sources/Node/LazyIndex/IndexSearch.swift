@@ -79,7 +79,7 @@ package struct IndexSearch {
         let reference: Reference = repository.reference
         switch step {
         case .listReferrers:
-            let found: ReferrersListing = try await referrers()
+            let found: ReferrersListing = try await list().get()
             // A signer that could not overwrite the list, because tags are immutable, has used a numbered tag.
             if found.isTagged, case .ofImage = repository { steps.insert(.readTag(1), at: 0) }
             queue(found.artifacts.filter { LazyIndex.artifactTypes.contains($0.artifactType ?? "") })
@@ -127,14 +127,17 @@ package struct IndexSearch {
         return ranked.sorted { $0.rank < $1.rank }.map(\.artifact)
     }
 
-    private mutating func referrers() async throws(RegistryError) -> ReferrersListing {
-        if let listing { return try listing.get() }
+    /// The image's referrers. They are requested once.
+    /// - Parameter overlapsTag: as for `RegistryClient.referrers`.
+    package mutating func list(overlapsTag: Bool = false) async -> Result<ReferrersListing, RegistryError> {
+        if let listing { return listing }
         let result: Result<ReferrersListing, RegistryError> = await briefly {
             [registry, image, repository] () throws(RegistryError) in
-            try await registry.referrers(of: image, artifactTypes: Self.listedTypes, in: repository.reference)
+            try await registry.referrers(
+                of: image, artifactTypes: Self.listedTypes, in: repository.reference, overlapsTag: overlapsTag)
         }
         listing = result
-        return try result.get()
+        return result
     }
 
     /// Nil when the registry does not have it.
@@ -151,7 +154,7 @@ package struct IndexSearch {
         _ request: @Sendable () async throws(RegistryError) -> Value
     ) async -> Result<Value, RegistryError> {
         await RegistryClient.$retriesEnd.withValue(ContinuousClock.now + Self.retryTime) {
-            do throws(RegistryError) { return .success(try await request()) } catch { return .failure(error) }
+            await RegistryError.catching(request)
         }
     }
 }

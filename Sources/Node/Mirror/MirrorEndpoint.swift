@@ -82,10 +82,7 @@ package final class MirrorEndpoint: Sendable {
     /// When the last request for a manifest or a blob arrived.
     package var lastRequest: ContinuousClock.Instant? { service.lastRequest.withLock { $0 } }
 
-    /// Has `body` called for each pull, before containerd gets its answer.
-    package func onPull(_ body: @escaping @Sendable (MirrorPull) async -> Void) {
-        service.pullObserver.withLock { $0 = MirrorService.PullObserver(notify: body) }
-    }
+    package func report(to observer: MirrorObserver) { service.pullObserver.withLock { $0 = observer } }
 
     /// The values for `chunkctl stat`.
     package var stat: MirrorStat { dependencies.mirrorMetrics.stat(quota: settings.quotaBytes) }

@@ -128,6 +128,13 @@ extension MirrorService {
             pulls.beginInMirror(request.reference.name, image.manifest)
             fetcher.alsoCount { pulls.count($0, isFromPeer: $1, of: image.manifest) }
         }
+        if let image = request.image, image.blobs.first?.digest == request.blob.digest,
+            let manifest = manifests.find(image.manifest, in: image.repository)?.manifest,
+            let observer = pullObserver.withLock({ $0 })
+        {
+            let pulled = request.reference.byDigest(image.manifest)
+            fetcher.beforeRegistry { Task { await observer.onConfigRequest(pulled, manifest) } }
+        }
         var source = PieceSource(
             origin: request.reference, fetcher: fetcher, peers: peers, engine: dependencies.engine, priority: .demand,
             stalls: StalledDownloads(), work: dependencies.disk)

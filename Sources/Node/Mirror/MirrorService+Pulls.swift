@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import HTTPServing
 import HTTPTransfer
 import OCISpec
@@ -20,10 +21,26 @@ package struct MirrorPull: Sendable {
     package let client: RegistryClient
 }
 
+/// The agent's part in the pulls that pass through the mirror.
+package struct MirrorObserver: Sendable {
+    /// Whether containerd is likely to lack this manifest or image index.
+    let isNew: @Sendable (Digest) async -> Bool
+    /// Called for each pull, before containerd gets its answer.
+    let notify: @Sendable (MirrorPull) async -> Void
+    /// Called beside the request for an image's config, if no peer has that.
+    let onConfigRequest: @Sendable (_ image: Reference, _ manifest: [UInt8]) async -> Void
+
+    package init(
+        isNew: @escaping @Sendable (Digest) async -> Bool, notify: @escaping @Sendable (MirrorPull) async -> Void,
+        onConfigRequest: @escaping @Sendable (Reference, [UInt8]) async -> Void
+    ) { (self.isNew, self.notify, self.onConfigRequest) = (isNew, notify, onConfigRequest) }
+}
+
 // docs/internals/formats/mirror.md, "Tags" and "Other mirrors".
 extension MirrorService {
-    struct PullObserver: Sendable {
-        let notify: @Sendable (MirrorPull) async -> Void
+    struct EarlyManifest: Hashable {
+        let access: Digest
+        let image: Reference
     }
 
     /// Limit of the wait for a tag that containerd resolves again anyway.
@@ -44,6 +61,7 @@ extension MirrorService {
         let image: Reference = tag.byDigest(found.digest)
         let consent: Consent = await consent(to: image, access)
         if consent != .given, let answer = askForCredentials(access) { return answer }
+        if !isResolver { await beginManifest(of: image, found.digest, access) }
         await notePull(of: image, nil, access, consent)
         guard isResolver else { return leaveTag() }
         if consent == .given, await access.isAnonymous(at: image) {
@@ -57,6 +75,18 @@ extension MirrorService {
                 ("Content-Type", found.mediaType), ("Docker-Content-Digest", "\(found.digest)"),
                 ("Content-Length", "\(found.size)"),
             ])
+    }
+
+    /// Requests a manifest while containerd resolves its tag again. Answering the tag first would save the same round trip,
+    /// but lose the pull's credentials, and containerd 2 would report every outage as "not found".
+    private func beginManifest(of image: Reference, _ digest: Digest, _ access: MirrorAccess) async {
+        // Docker Hub would count a request that containerd does not make.
+        guard !DockerHub.aliases.contains(image.registry), await pullObserver.withLock({ $0 })?.isNew(digest) == true,
+            await !dependencies.disk.run({ [cache = dependencies.cache] in cache.isInContainerd(digest) })
+        else { return }
+        earlyManifests.begin(EarlyManifest(access: access.id, image: image)) { () throws(RegistryError) in
+            try await access.client.manifest(image)
+        }
     }
 
     private func resolve(

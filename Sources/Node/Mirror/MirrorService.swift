@@ -46,8 +46,9 @@ final class MirrorService: HTTPResponder {
     let restoring: Mutex<Task<Void, Never>?> = Mutex(nil)
     /// Asks the registries about those of them that are not known to be public.
     let reviewing: Mutex<Task<Void, Never>?> = Mutex(nil)
-    /// The answer to a pull's request waits for this.
-    let pullObserver: Mutex<PullObserver?> = Mutex(nil)
+    let pullObserver: Mutex<MirrorObserver?> = Mutex(nil)
+    /// The manifests of the tags that were just resolved. Each serves only the access that has requested it.
+    let earlyManifests = EarlyRequests<EarlyManifest, FetchedManifest>(lifetime: .seconds(5))
     /// When the last request for a manifest or a blob arrived.
     let lastRequest: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     let isStopped = Atomic(false)
@@ -112,7 +113,10 @@ final class MirrorService: HTTPResponder {
     /// Gives the manifest from the registry or one of its mirrors. Only a public one can come from the cluster instead.
     func manifest(_ reference: Reference, _ access: MirrorAccess) async -> ServerResponse {
         let found: FetchedManifest
-        do throws(RegistryError) { found = try await access.client.manifest(reference) } catch {
+        do throws(RegistryError) {
+            let early = await earlyManifests.take(EarlyManifest(access: access.id, image: reference))
+            found = if let early { try early.get() } else { try await access.client.manifest(reference) }
+        } catch {
             if let answer = await fallbackAnswer(for: reference, access, after: error) { return answer }
             return await retryIfSkipped(error) { await manifest(reference, access) }
                 ?? refuse(.manifest, error, reference, access)

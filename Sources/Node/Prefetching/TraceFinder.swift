@@ -43,7 +43,15 @@ package struct TraceFinder: Sendable {
             of: image, in: repository, isForTrace: true)
         if known == nil, let answer = await exchange?.trace(of: manifest) { return answer }
         let blobs: [AccessTrace.Blob] = try manifest.traceBlobs()
+        let validFor = TraceDocument.lifetime - (known?.age ?? .zero)
         do throws(RegistryError) {
+            // If the newest trace does not fit the image's chunks, an older one may.
+            if known != nil, manifest.request.requester == nil,
+                let early = try await lookups.earlyTraces.take(repository)?.get(),
+                (try? early.check(image: image, blobs: blobs)) != nil
+            {
+                return (early, validFor)
+            }
             // The listing is not retried, since the image works without a trace.
             let listed: [Descriptor] =
                 if let known { try known.listing.get().artifacts } else {
@@ -53,7 +61,7 @@ package struct TraceFinder: Sendable {
                 }
             let trace: AccessTrace? = try await dependencies.registry(for: manifest).trace(
                 among: listed, of: image, blobs: blobs, in: repository, priority: .prefetch)?.trace
-            return (trace, TraceDocument.lifetime - (known?.age ?? .zero))
+            return (trace, validFor)
         } catch {
             guard error.isRefusal, let answer = await exchange?.trace(of: manifest, isLastResort: true) else {
                 throw error

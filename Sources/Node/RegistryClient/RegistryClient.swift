@@ -41,6 +41,8 @@ package struct RegistryClient: Sendable {
     let localRegistries = Monitor<[String: Bool]>([:])
     /// Repositories whose endpoint has no referrers API, and the time when this was found.
     let withoutReferrers = Monitor<[RedirectCache.Key: ContinuousClock.Instant]>([:])
+    /// The endpoints that have answered with that API, each with an empty target.
+    let withReferrers = Monitor<Set<RedirectCache.Key>>([])
     let history: Monitor<CredentialHistory> = Monitor(CredentialHistory())
     let hub: HubState = HubState()
     /// Nil outside the agent.

@@ -16,6 +16,9 @@ extension BlobCache {
     /// Whether a layer that the mirror gives to containerd is expected to stay on this node without a copy here.
     package var reliesOnContainerd: Bool { containerd != nil && !state.withLock { $0.discardsLayers } }
 
+    /// False also where containerd's blobs cannot be read. It blocks.
+    package func isInContainerd(_ digest: Digest) -> Bool { containerd?.has(digest) == true }
+
     /// Makes containerd's file the copy of a layer that this process has just verified. False if containerd does not
     /// have it yet. It blocks.
     package func adopt(_ blob: Descriptor, checksums: [PieceChecksum], from origin: String) -> Bool {

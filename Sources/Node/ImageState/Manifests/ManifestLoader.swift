@@ -1,6 +1,7 @@
 import ChunkCore
 import Cluster
 import Concurrency
+import Downloads
 import Fetching
 import Integrity
 import LinuxSystem
@@ -29,13 +30,17 @@ package struct RawManifest: Sendable {
     }
 }
 
-/// Gets manifests and configs from the content store, else from peers (configs), else from the registry.
+/// Gets manifests and configs from the content store, else from the mirror or peers (configs), else from the registry.
 package struct ManifestLoader: Sendable {
     package let dependencies: ImageDependencies
     /// Nil without peers.
     package let exchange: MetadataExchange?
     /// The manifests that it loads keep this.
     package var requester: Requester?
+    /// Has the config that containerd has just downloaded.
+    package var mirror: (any LocalBlobs)?
+    /// Called before the registry is asked for a config.
+    package var onConfigRequest: @Sendable () -> Void = {}
 
     package init(dependencies: ImageDependencies, exchange: MetadataExchange?, requester: Requester? = nil) {
         self.dependencies = dependencies
@@ -169,7 +174,8 @@ package struct ManifestLoader: Sendable {
             .isPublic == true
         else {
             // The key of a private image is derived from its config too.
-            let bytes: [UInt8] = try await download(config: part, origins)
+            let bytes =
+                if let copy = await mirrored(part, origins) { copy } else { try await download(config: part, origins) }
             try await dependencies.store(.config, part.digest, bytes)
             return bytes
         }
@@ -191,6 +197,11 @@ package struct ManifestLoader: Sendable {
     }
 
     private func download(config part: Descriptor, of image: Digest, _ origins: [ImageOrigin]) async throws -> [UInt8] {
+        if let bytes = await mirrored(part, origins) {
+            // The search for the index relies on this.
+            await dependencies.cluster?.metadata.seekMetadata(.config, of: image, isFirst: true)
+            return bytes
+        }
         if let bytes = await exchange?.config(part, of: image) { return bytes }
         do {
             return try await download(config: part, origins)
@@ -201,7 +212,14 @@ package struct ManifestLoader: Sendable {
     }
 
     private func download(config part: Descriptor, _ origins: [ImageOrigin]) async throws -> [UInt8] {
-        try await origins.asking { try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize) }
+        onConfigRequest()
+        return try await origins.asking { try await registry.blob(part, of: $0, limit: OCILimits.maxConfigSize) }
+    }
+
+    private func mirrored(_ config: Descriptor, _ origins: [ImageOrigin]) async -> [UInt8]? {
+        guard let origin = origins.first?.reference, config.size <= OCILimits.maxConfigSize else { return nil }
+        let bytes = await mirror?.piece(0, of: config, in: origin, fetcher: PieceFetcher(registry))
+        return bytes.flatMap { SHA256.hash($0) == config.digest ? $0 : nil }
     }
 
     /// Adds the chunk indexes of the layers that the gate has.

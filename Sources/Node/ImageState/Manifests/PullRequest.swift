@@ -32,6 +32,8 @@ package struct PullRequest: Sendable {
     package var isStreamed: Bool = false
     /// Whether the indexes of a model's files are looked for, and requested after a download.
     package var usesIndexes: Bool = true
+    /// Whether a trace will be replayed, so that it is worth requesting beside the index.
+    package var replaysTrace: Bool = false
     /// Whether it only restores an image that an earlier process opened.
     package var isRestored: Bool = false
     /// Whether lazy indexes are also looked for in repositories.

@@ -19,6 +19,12 @@ package final class LookupMemory: Sendable {
     private let listings: Mutex<[Reference: Entry]> = Mutex([:])
     private let signers: Mutex<[String: Bool]> = Mutex([:])
 
+    /// By the manifest's repository and digest. They are requested with the node's client, beside an image's config.
+    package let earlyListings = EarlyRequests<Reference, ReferrersListing>(lifetime: .seconds(10))
+    /// The same for the traces in listings, which are requested beside the index. They have yet to be checked against the
+    /// image's chunks.
+    package let earlyTraces = EarlyRequests<Reference, AccessTrace?>(lifetime: .seconds(30))
+
     package init() {}
 
     /// Whether chunkgate trusted each signer last time, by their IDs.

@@ -2,6 +2,7 @@ import Access
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Downloads
 import Eviction
 import Fetching
 import ImageState
@@ -12,6 +13,7 @@ import Logging
 import OCISpec
 import Prefetching
 import Settings
+import Synchronization
 
 /// Ends chunkd's part in a pull for containers.
 package struct LeftToContainerd: Error {
@@ -70,15 +72,29 @@ package final class PullCoordinator {
         return try await puller.loader.download(digest, from: reference)
     }
 
+    /// Begins the requests that need no config, while the mirror asks the registry for that of a new image.
+    /// - Parameter image: by the manifest's digest.
+    package func anticipatePull(of image: Reference, manifest bytes: [UInt8]) async {
+        guard let digest = image.digest, opener.table.states[digest] == nil, settings.enabled,
+            case let document = RawManifest(digest: digest, bytes: bytes, origins: []), document.isOCI,
+            !document.isModel, PullPlan(await pullFacts(image)).method != .containerd
+        else { return }
+        puller.indexes.sources.beginListing(of: image)
+        _ = await opener.pulls.callers.sampling(bytes, at: image)
+    }
+
     /// Loads the rest of the image's description, once it is decided that chunkd takes the image.
     /// - Parameter isRestoring: containerd has snapshots of the layers already.
     package func manifest(_ document: RawManifest, by reference: Reference, isRestoring: Bool = false) async throws
         -> ResolvedManifest
     {
-        let sampling: Sampling? =
-            isRestoring
-            ? nil : await opener.pulls.callers.sampling(document.bytes, at: reference.byDigest(document.digest))
-        let manifest: ResolvedManifest = try await puller.loader.load(document, sampling: sampling)
+        let image = reference.byDigest(document.digest)
+        let sampling = isRestoring ? nil : await opener.pulls.callers.sampling(document.bytes, at: image)
+        var loader = puller.loader
+        loader.mirror = puller.indexes.engine?.localBlobs.withLock { $0 }
+        if !isRestoring { loader.onConfigRequest = { [puller] in puller.indexes.sources.beginListing(of: image) } }
+        var manifest = try await loader.load(document, sampling: sampling)
+        manifest.request.replaysTrace = opener.replayer.isEnabled
         opener.hydrator.noteRequestedForContainers(document.digest)
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }

@@ -12,7 +12,7 @@ final class PullCallers {
         let reader: Sampling.Reader
         let time: ContinuousClock.Instant = .now
         /// By manifest. chunksnap may send a request for each layer.
-        var samplings: [Digest: Sampling] = [:]
+        var samplings: [Digest: Task<Sampling?, Never>] = [:]
 
         init(_ reader: Sampling.Reader) { self.reader = reader }
     }
@@ -36,7 +36,7 @@ final class PullCallers {
             callers[oldest.key] = nil
         }
         callers[PullSourceTable.Key(image.name, digest)] = Caller(reader)
-        // The agent downloads no config of a native image, so its samples are read beside containerd's request for that.
+        // Samples are read beside containerd's request for the config. `PullCoordinator` begins those of an OCI image.
         guard let document, case .manifest(let manifest) = document.document, !ImageManifest.isOCI(manifest) else {
             return
         }
@@ -56,12 +56,13 @@ final class PullCallers {
         guard let digest = image.digest else { return nil }
         let caller: Caller? = ([digest] + documents.indexes(of: digest))
             .compactMap { callers[PullSourceTable.Key(image.name, $0)] }.max { $0.time < $1.time }
-        if let running = caller?.samplings[digest] { return running }
+        // That none was needed may change, for example when the image is withheld.
+        if let running = await caller?.samplings[digest]?.value { return running }
         let reader: Sampling.Reader =
             caller?.reader
             ?? Sampling.Reader(dependencies.registry.acting(for: Requester(nodeFor: image)), .pull(isKept: true))
-        let new: Sampling? = await dependencies.keys.beginSampling(manifest, at: image, by: reader)
+        let new = Task { await dependencies.keys.beginSampling(manifest, at: image, by: reader) }
         caller?.samplings[digest] = new
-        return new
+        return await new.value
     }
 }

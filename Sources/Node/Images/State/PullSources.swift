@@ -66,6 +66,13 @@ package final class PullSources {
         }
     }
 
+    /// Whether containers run here, and no pull of this manifest or image index is on record.
+    package func isNew(_ digest: Digest) async -> Bool {
+        await load()
+        return isForContainers && table.states[digest] == nil
+            && !sourceTable.pulls.contains { $0.key.digest == digest && $0.value.isActive }
+    }
+
     /// Records a pull of this manifest or image index. When it returns, the record survives a restart.
     /// - Parameter client: has only the pull's credentials.
     /// - Parameter hasCredential: the mirror has passed them on to the agent.

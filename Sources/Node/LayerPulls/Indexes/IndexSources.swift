@@ -4,6 +4,7 @@ import Cluster
 import Concurrency
 import ControlAPI
 import Fetching
+import HTTPTransfer
 import ImageState
 import Integrity
 import LazyIndex
@@ -62,6 +63,37 @@ package struct IndexSources: Sendable {
         }
     }
 
+    /// Begins to list the referrers of an image that the node is about to pull with its own client.
+    /// - Parameter image: by the manifest's digest.
+    package func beginListing(of image: Reference) {
+        guard let digest = image.digest else { return }
+        lookups.earlyListings.begin(image) { [registry = dependencies.registry] () throws(RegistryError) in
+            var search = IndexSearch(registry, for: digest, in: .ofImage(image))
+            return try await search.list(overlapsTag: true).get()
+        }
+    }
+
+    /// The listing that is known without a further request.
+    private func listing(of manifest: ResolvedManifest, in repository: Reference, isPull: Bool) async
+        -> LookupMemory.Listing?
+    {
+        guard isPull else { return lookups.listing(of: manifest.digest, in: repository)?.listing }
+        guard manifest.request.requester == nil else { return nil }
+        let early = await lookups.earlyListings.take(repository.byDigest(manifest.digest))
+        // The pull's credentials may have arrived since.
+        if case .failure(let error) = early, error.code == .unauthorized { return nil }
+        return early
+    }
+
+    /// Only for an image with an index, since a full download needs no trace.
+    private func beginTrace(among listed: [Descriptor], of manifest: ResolvedManifest) {
+        guard listed.contains(where: { LazyIndex.artifactTypes.contains($0.artifactType ?? "") }) else { return }
+        let (registry, image) = (dependencies.registry(for: manifest), manifest.reference)
+        lookups.earlyTraces.begin(image) { [digest = manifest.digest] () throws(RegistryError) in
+            try await registry.trace(among: listed, of: digest, blobs: nil, in: image, priority: .prefetch)?.trace
+        }
+    }
+
     /// Passes indexes of an image to `use` until it returns true.
     /// - Parameter isPull: a pull begins, so no earlier listing counts: the index may have been made since.
     func visitIndexes(
@@ -84,7 +116,13 @@ package struct IndexSources: Sendable {
             let reference: Reference = repository.reference
             var search: IndexSearch = IndexSearch(
                 dependencies.registry(for: manifest), for: published, in: repository, trust: lookups.trust,
-                listing: isPull ? nil : lookups.listing(of: manifest.digest, in: reference)?.listing)
+                listing: await listing(of: manifest, in: reference, isPull: isPull))
+            if isPull, manifest.request.replaysTrace, manifest.request.requester == nil, published == manifest.digest,
+                case .ofImage = repository, reference.name == manifest.reference.name,
+                case .success(let found) = await search.list()
+            {
+                beginTrace(among: found.artifacts, of: manifest)
+            }
             var isDone: Bool = false
             while !isDone, let index = await search.next() {
                 let start: ContinuousClock.Instant = .now

@@ -36,9 +36,10 @@ extension RegistryClient {
     }
 
     /// The artifacts of several types, from one listing.
+    /// - Parameter overlapsTag: unless the registry is known to keep a list, the tag is requested at the same time.
     package func referrers(
         of subject: Digest, artifactTypes: [String], in reference: Reference, attempts wanted: Int? = nil,
-        priority: TransferPriority = .onDemand
+        priority: TransferPriority = .onDemand, overlapsTag: Bool = false
     ) async throws(RegistryError) -> ReferrersListing {
         if !reference.isInRegistry { return ReferrersListing(artifacts: [], isTagged: false) }
         var ofMirror: ReferrersListing?
@@ -48,7 +49,8 @@ extension RegistryClient {
             return try await overEndpoints(reference.registry) { (endpoint, most) throws(RegistryError) in
                 let client: RegistryClient = isPastLockedCache ? withoutLentCredentials : self
                 var found: ReferrersListing = try await client.listing(
-                    subject, artifactTypes, reference, endpoint, min(most, wanted ?? most), priority)
+                    subject, artifactTypes, reference, endpoint, min(most, wanted ?? most), priority,
+                    overlapsTag: overlapsTag)
                 found.artifacts.removeAll {
                     !artifactTypes.contains($0.artifactType ?? "") || !MediaTypes.isManifest($0.mediaType)
                 }
@@ -75,11 +77,20 @@ extension RegistryClient {
     /// What one endpoint lists. It may include other types.
     private func listing(
         _ subject: Digest, _ types: [String], _ reference: Reference, _ endpoint: Endpoint, _ attempts: Int,
-        _ priority: TransferPriority
+        _ priority: TransferPriority, overlapsTag: Bool
     ) async throws(RegistryError) -> ReferrersListing {
+        let key = RedirectCache.Key(endpoint: endpoint, target: "")
+        @Sendable func readTag() async -> Result<[Descriptor]?, RegistryError> {
+            await RegistryError.catching { () throws(RegistryError) in
+                try await tagged(subject, reference, endpoint, attempts: attempts)?.index.manifests
+            }
+        }
+        let isEarly = overlapsTag && !withReferrers.withLock { $0.contains(key) }
+        async let early = isEarly ? readTag() : nil
         var refusal: RegistryError?
         do throws(RegistryError) {
             if let list = try await listed(subject, types, reference, endpoint, attempts, priority) {
+                withReferrers.withLock { $0 = $0.count < Self.maxWithoutReferrers ? $0.union([key]) : [key] }
                 return ReferrersListing(artifacts: list, isTagged: false)
             }
         } catch {
@@ -87,7 +98,7 @@ extension RegistryClient {
             guard error.code == .unauthorized else { throw error }
             refusal = error
         }
-        let list: [Descriptor]? = try await tagged(subject, reference, endpoint, attempts: attempts)?.index.manifests
+        let list = if let found = await early { try found.get() } else { try await readTag().get() }
         if list == nil, let refusal { throw refusal }
         return ReferrersListing(artifacts: list ?? [], isTagged: list != nil)
     }

@@ -58,6 +58,16 @@ package struct PieceFetcher: Sendable {
         }
     }
 
+    /// Has `body` called whenever the registry is about to be asked, because no peer has delivered.
+    package mutating func beforeRegistry(_ body: @escaping @Sendable () -> Void) {
+        guard let first = meter else { return }
+        let admit: DownloadMeter.Admit = { bytes, registry in
+            if registry != nil { body() }
+            try await first.admit(bytes, registry)
+        }
+        meter = DownloadMeter(admit: admit, record: first.record)
+    }
+
     /// Downloads a whole layer and verifies it, or only `piece`, which cannot be verified.
     /// - Parameter isAwaited: whether a pod waits for the layer.
     /// - Returns: the peer that delivered the bytes; nil if the registry did, and they are in `sink`.
