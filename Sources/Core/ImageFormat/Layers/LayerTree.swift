@@ -67,7 +67,8 @@ package struct LayerTree {
     /// A path is walked only where it differs from the one before, so an ordinary archive runs out of memory first.
     private var steps: StepBudget
     private let maxSize: Int
-    private var size = 0
+    /// Its memory in bytes, about.
+    package private(set) var size = 0
     /// The directory of the last entry. Most entries follow others of their directory.
     private var lastParent: (path: ArraySlice<UInt8>, node: Int32)?
 
@@ -422,6 +423,9 @@ package struct LayerTree {
     }
 
     // MARK: - Result
+
+    /// False only if the tree of a single layer has no whiteout and no opaque directory.
+    package var hidesLowerLayers: Bool { nodes.contains { !$0.isAlive || $0.opaqueLayer > 0 } }
 
     /// The whole tree. That of a single layer is in `directoryName`.
     package func fileTree() -> FileTree {

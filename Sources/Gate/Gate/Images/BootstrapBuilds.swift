@@ -87,13 +87,13 @@ final class BootstrapBuilds: Sendable {
         try add(to: classes[number].queues, recipe.image) { [self] in
             let directory: StoreDirectory = bootstraps.store.directory
             let limit: UInt64? = classes[number].limit
-            if limit.map({ headersExceed($0, recipe) }) != true {
-                let budget = BuildBudget(limit)
-                let built = BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in
-                    try bootstraps.build(recipe, within: budget)
-                }
-                if !budget.isExceeded { return resume(built) }
+            let budget = BuildBudget(limit)
+            let built = BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in
+                if let early = try bootstraps.early(recipe) { return early }
+                if let limit, headersExceed(limit, recipe) { throw budget.exceed("headers") }
+                return try bootstraps.build(recipe, within: budget)
             }
+            if !budget.isExceeded { return resume(built) }
             do throws(StoreError) { try add(recipe, toClass: number + 1, resume) } catch {
                 resume(BuiltBootstrap(recipe, in: directory) { () throws(StoreError) in throw error })
             }

@@ -6,6 +6,8 @@ import Integrity
 /// Writes the EROFS metadata of OCI images from the headers of their layers, merged or one by one.
 /// The caller does not hold the turn.
 struct Bootstraps {
+    private static let layerVolume: String = "chunkd layer 1"
+
     let store: Store
     /// Taken to open blobs, which must not overlap their removal.
     let turn: ImageTurn
@@ -29,6 +31,20 @@ struct Bootstraps {
         }
     }
 
+    /// The bootstrap that was written when the recipe's layer arrived; nil if there is none.
+    func early(_ recipe: BootstrapRecipe) throws(StoreError) -> StagedBootstrap? {
+        guard case .single(let layer) = recipe.kind,
+            var bytes = store.layers.bootstraps.take(recipe.layers[0].diffID, isLowest: layer.below.isEmpty),
+            (try? BootstrapWriter.setUUID(Self.uuid(ofVolume: Self.layerVolume, layer.chain), &bytes)) != nil
+        else { return nil }
+        _ = try validBlobs(of: recipe.layers)
+        return try StagedBootstrap(bytes, in: store.directory)
+    }
+
+    private static func uuid(ofVolume volume: String, _ name: Digest) -> [UInt8] {
+        uuid(SHA256.hash(Array(volume.utf8) + [0] + name.rawBytes))
+    }
+
     /// A UUID of version 8 (RFC 9562 section 5.8), whose format is our own.
     static func uuid(_ digest: Digest) -> [UInt8] {
         var id: [UInt8] = Array(digest.rawBytes.prefix(16))
@@ -43,7 +59,7 @@ struct Bootstraps {
     ) throws(StoreError) -> [UInt8] {
         let lower = LowerSnapshots(snapshot.below, in: store, turn: turn, budget: budget)
         do throws(StoreError) {
-            return try write(layers, nil, above: lower, volume: "chunkd layer 1", snapshot.chain, budget)
+            return try write(layers, nil, above: lower, volume: Self.layerVolume, snapshot.chain, budget)
         } catch { throw lower.failure ?? error }
     }
 
@@ -64,19 +80,33 @@ struct Bootstraps {
                 }
             }
         }
-        let blobs: [Blob] = try turn.withLock { _ throws(StoreError) in try keys.map(store.blobs.blob) }
-        try store.trust.refuseInvalidLayers(among: blobs)
+        let blobs: [Blob] = try validBlobs(of: layers)
         let devices: [BootstrapWriter.Device] = blobs.map { .init(size: $0.boundaries.rawSize, tag: $0.key.blob.hex) }
         do {
             if let model { try tree.add(model.files) { numbers[$0.layerID] ?? 0 } }
-            let id: [UInt8] = Self.uuid(SHA256.hash(Array(volume.utf8) + [0] + name.rawBytes))
-            let image: [UInt8] = try BootstrapWriter.write(
-                tree.fileTree(), devices: devices, uuid: id, maxSize: budget.bootstrapSize)
-            try image.withUnsafeBytes { _ = try BootstrapValidator.validate($0, devices: devices.map(\.size)) }
-            return image
+            return try Self.write(
+                tree, devices: devices, uuid: Self.uuid(ofVolume: volume, name), maxSize: budget.bootstrapSize)
         } catch {
             budget.note(error)
             throw StoreError(.invalidBootstrap, "image \(name): \(error)", errno: EINVAL)
         }
+    }
+
+    private func validBlobs(of layers: [OCIImageRecord.Layer]) throws(StoreError) -> [Blob] {
+        let blobs = try turn.withLock { _ throws(StoreError) in
+            try OCIImageRecord.blobs(of: layers).map(store.blobs.blob)
+        }
+        try store.trust.refuseInvalidLayers(among: blobs)
+        return blobs
+    }
+
+    /// A bootstrap that has passed the validator.
+    static func write(
+        _ tree: LayerTree, devices: [BootstrapWriter.Device], uuid: [UInt8] = Array(repeating: 0, count: 16),
+        maxSize: Int
+    ) throws -> [UInt8] {
+        let image = try BootstrapWriter.write(tree.fileTree(), devices: devices, uuid: uuid, maxSize: maxSize)
+        try image.withUnsafeBytes { _ = try BootstrapValidator.validate($0, devices: devices.map(\.size)) }
+        return image
     }
 }

@@ -22,8 +22,13 @@ final class BuildBudget {
         bootstrapBytesRead += bytes
         // A bootstrap has about an eighth of the bytes for a file.
         guard let limit, bootstrapBytesRead > limit / 8 else { return }
+        throw exceed("bootstraps")
+    }
+
+    /// The error that passes a build to the next class, because these inputs are too large.
+    func exceed(_ inputs: String) -> StoreError {
         isExceeded = true
-        throw StoreError(.limit, "the bootstraps are too large for this class of builds", errno: EFBIG)
+        return StoreError(.limit, "the \(inputs) are too large for this class of builds", errno: EFBIG)
     }
 
     /// Notes an error of a tree or a writer that was given this budget's sizes.

@@ -235,6 +235,7 @@ final class SnapshotLayers: Sendable {
     /// Does what no request triggers. It takes the turn itself.
     func maintain() {
         mounts.dropCopies()
+        store.layers.bootstraps.expire()
         views.unmountIdle()
         images.turn.withLock { isStopping in
             guard !isStopping else { return }

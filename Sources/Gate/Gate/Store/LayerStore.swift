@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import Integrity
 import LinuxSystem
 
@@ -8,6 +9,7 @@ struct LayerStore {
     let directory: StoreDirectory
     let trust: LayerTrust
     let blobs: BlobStore
+    let bootstraps = EarlyBootstraps()
 
     /// False for a layer that is missing or damaged. Throws if that cannot be found out.
     func contains(_ layer: Digest) throws(StoreError) -> Bool {
@@ -77,7 +79,7 @@ struct LayerStore {
         let blob: Blob? = try key.map { key throws(StoreError) in try blobs.addComplete(key, index, from: temporary) }
         // These are left when the layer has no data, or another image has brought its blob.
         for name in ["data", "index.caibx"] { unlink("\(temporary)/\(name)") }
-        try placeLayer(draft.layer)
+        try placeLayer(draft.layer, draft.tree, dataSize: blob?.boundaries.rawSize)
         if index.file != nil { blob?.noteProven() }
         return blob
     }
@@ -107,6 +109,7 @@ struct LayerStore {
                 try StoreFiles.writeNew(temporary + "/key", Array((attestation.keyID?.hex ?? "").utf8))
             }
         }
+        var tree: ArrivingTree?
         if attestation.isOfFile {
             try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
                 try StoreFiles.writeNew(temporary + "/headers.zst", [])
@@ -116,16 +119,18 @@ struct LayerStore {
                 headers, to: temporary + "/headers.zst", limit: Limits.maxBootstrapSize, digest: attestation.headers)
             if attestation.index == nil, try !files.staged.headersAreWholeArchive() { return false }
             // Headers that cannot be read would be in the way of the archive itself.
-            try files.staged.eachEntry { _ in }
+            tree = ArrivingTree()
+            try files.staged.eachEntry { tree?.add($0) }
         }
         try attempt("add layer \(attestation.diffID)") { () throws(SystemError) in
             try files.staged.finish(index: attestation.index)
         }
         try exclusively { () throws(StoreError) in
+            var size: UInt64?
             if let digest: Digest = attestation.index, let index {
-                _ = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
+                size = try blobs.addBlob(.init(blob: attestation.diffID, index: digest), index: index)
             }
-            try placeLayer(attestation.diffID)
+            try placeLayer(attestation.diffID, tree, dataSize: size)
         }
         return true
     }
@@ -141,10 +146,16 @@ struct LayerStore {
         }
     }
 
-    private func placeLayer(_ layer: Digest) throws(StoreError) {
+    /// - Parameter dataSize: nil for a layer without data.
+    private func placeLayer(_ layer: Digest, _ tree: ArrivingTree?, dataSize: UInt64?) throws(StoreError) {
+        // A build that opens the new headers must not get the tree of the old ones.
+        bootstraps.forget(layer)
         try attempt("add layer \(layer)") { () throws(SystemError) in try StoreFiles.commit(directory.layer(layer).path)
         }
         trust.noteReplaced(layer)
+        if let tree {
+            bootstraps.add(tree, of: layer, devices: dataSize.map { [.init(size: $0, tag: layer.hex)] } ?? [])
+        }
     }
 
     /// A layer's record; `.notFound` when the layer is not here, or damaged, so that it has to be brought again.

@@ -8,4 +8,10 @@ protocol StagedDraft: AnyObject, Sendable {
     func append(_ bytes: UnsafeRawBufferPointer) throws(StoreError)
     /// Verifies all bytes against the layer's name, and returns the index of `data`.
     func finish() throws(StoreError) -> ChunkIndex
+    /// Nil unless it is an archive.
+    var tree: ArrivingTree? { get }
+}
+
+extension StagedDraft {
+    var tree: ArrivingTree? { nil }
 }
