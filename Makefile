@@ -128,6 +128,8 @@ bench: release ## measure the main results, and update docs/performance.md (root
 
 bench-containers: release ## measure the starts of ordinary images, Docker builds, reads and costs (root)
 	@Benchmarks/run $(foreach case,node jvm python,cloud-$(case)-fanotify cloud-$(case)-loop) builds reads costs
+	@Benchmarks/run $(foreach image,static database layered,$(foreach case,$(image) $(image)-docker, \
+		cloud-$(case)-fanotify cloud-$(case)-loop))
 	@Benchmarks/publish
 
 bench-layers: release ## measure shared layers and 1,000 images on a node, with each engine and beside overlayfs (root)
@@ -150,7 +152,7 @@ bench-cluster: release ## measure eight new nodes, and a start from a peer on sl
 	@Benchmarks/publish
 
 bench-models: release ## measure a real model beside `hf download`, on a local stand-in of the Hub (root)
-	@Benchmarks/run model retained-model
+	@Benchmarks/run model retained-model model-90mb
 	@Benchmarks/publish
 
 bench-latency: release ## measure large files and the mirror beside their baselines, for tuning (root)

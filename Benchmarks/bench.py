@@ -53,9 +53,12 @@ class Bench:
     def record(self, name: str, chunkd: Run, baseline: Run | None = None) -> None:
         self.samples.setdefault(name, []).append(show(name, {"chunkd": chunkd, "baseline": baseline}))
 
-    def real_image(self, name: str, is_indexed: bool = True) -> Image:
-        """One of `images.RECIPES`. The index is not cached, because it comes from the programs under test."""
-        key = f"{'indexed' if is_indexed else 'plain'}/{name}", "1"
+    def real_image(self, name: str, is_indexed: bool = True, owner: str = "") -> Image:
+        """One of `images.RECIPES`. The index is not cached, because it comes from the programs under test.
+
+        `owner` selects a repository of its own, for a copy that gets further artifacts.
+        """
+        key = f"{owner or ('indexed' if is_indexed else 'plain')}/{name}", "1"
         if key not in self.pushed:
             layout = images.layout(name, self.cache)
             self.link_blobs(layout, key[0])

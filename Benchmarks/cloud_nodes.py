@@ -5,12 +5,13 @@ import grp
 import json
 import os
 import shutil
-import tarfile
+import subprocess
+import time
 from pathlib import Path
 
 import rig
 from bench import Bench, Image
-from rig import images
+from rig import docker, images
 from rig.cri import Containerd
 from rig.memory_registry import MemoryRegistry
 from runtime import Runtime
@@ -34,9 +35,9 @@ containerd.runtimes.runc = {{ runtime_type = "io.containerd.runc.v2", options.Ro
 [plugins."io.containerd.transfer.v1.local"]
 config_path = "{directory}/hosts"
 """
+RANGE_BYTES = 32 << 20
 # containerd 2.1 ignores `max_concurrent_unpacks`.
-FASTEST = DEFAULT + """max_concurrent_downloads = 10
-concurrent_layer_fetch_buffer = 33554432
+FASTEST = DEFAULT + f"concurrent_layer_fetch_buffer = {RANGE_BYTES}\n" + """max_concurrent_downloads = 10
 max_concurrent_unpacks = 4
 unpack_config = [{{ platform = "linux", snapshotter = "erofs", differ = "erofs" }}]
 [plugins."io.containerd.service.v1.diff-service"]
@@ -56,9 +57,7 @@ CHART_SETTINGS = f"{WITHOUT_INDEXER}\nindexer: {json.dumps({'address': '10.77.0.
 def one_program(bench: Bench, repository: str, program: str) -> Image:
     builder = images.Builder(Path(rig.WORK, repository))
     (builder.destination / "blobs/sha256").mkdir(parents=True)
-    with tarfile.open(builder.destination / "layer", "w") as archive:
-        archive.add(f"/bin/{program}", program)
-    builder.add_archive(builder.destination / "layer")
+    builder.add_files(Path("/bin", program))
     builder.write([f"/{program}", "sleep", "100000"])
     bench.push(builder.destination, repository, "1")
     return bench.pushed[repository, "1"]
@@ -95,6 +94,9 @@ class CloudRuntime(Runtime):
         self.discards_layers = discards_layers
         super().__init__(testbed, node, snapshotter)
 
+    def activate(self) -> None:
+        """Whatever must precede the node's first pull, and is not timed."""
+
     def start_containerd(self) -> None:
         # `start` writes a configuration of its own, and `restart` keeps the one that it finds.
         self.testbed.run(SCRIPTS / "containerd", "start", self.node)
@@ -117,6 +119,33 @@ class CloudRuntime(Runtime):
         own = (directory / "hosts").rename(directory / "certs.d")
         self.testbed.run(SCRIPTS / "exec", self.node, "mirror", "derive", "--root", "/", "--from", own, "--for-containerd",
                          directory / "hosts", "--for-agent", HOSTS_FOR_AGENT, "--group", grp.getgrnam("chunkd").gr_gid)
+
+
+class DockerRuntime(CloudRuntime):
+    """Docker Engine on such a containerd. It makes its own requests to the registry, so it uses neither the mirror nor ranges."""
+
+    def activate(self) -> None:
+        """Ends the previous node's Docker, since a machine can run only one plugin."""
+        clients, config = self.testbed.clients, self.testbed.node_directory(self.node) / "config.yaml"
+        clients.close()
+        launcher, plugins = ["nsenter", f"--net=/run/netns/chunkd-n{self.node}"], []
+        if self.snapshotter == "chunkd":
+            plugins = clients.enter_context(docker.plugin([*launcher, f"{rig.PROGRAMS}/chunkctl"], self.containerd, config))
+        self.docker = clients.enter_context(docker.Docker(self.containerd, plugins, launcher, [self.testbed.registry.host]))
+
+    def pull(self, image: Image) -> float:
+        start = time.monotonic()
+        self.docker("pull", "--quiet", image.reference(self.testbed.registry.host))
+        return time.monotonic() - start
+
+    def run(self, image: Image, command: list[str] | None = None) -> float:
+        arguments = self.docker.command("run", "--network", "none", image.reference(self.testbed.registry.host), *command or [])
+        start = time.monotonic()
+        with subprocess.Popen(["timeout", "--kill-after", "10", "300", *arguments], stdout=subprocess.PIPE, text=True) as client:
+            output, seconds = client.stdout and client.stdout.readline(), time.monotonic() - start
+        if output != "ready\n":
+            raise rig.Failed(f"{image.repository} printed: {output}")
+        return seconds
 
 
 def start_indexer(testbed: Testbed) -> int:

@@ -78,6 +78,7 @@ class CloudCase:
     title: str
     image: str
     has_cloud_disk: bool = False
+    uses_docker: bool = False
 
     @property
     def is_ordinary(self) -> bool:
@@ -85,7 +86,7 @@ class CloudCase:
         return self.image in IMAGES
 
     def section(self, engine: str) -> str:
-        return f"cloud-{self.image}{'-disk' if self.has_cloud_disk else ''}-{engine}"
+        return f"cloud-{self.image}{'-disk' if self.has_cloud_disk else ''}{'-docker' if self.uses_docker else ''}-{engine}"
 
     def starts(self, engine: str) -> list[Row]:
         return [Row(f"{self.title}: {sample} node", self.section(engine), sample) for sample in ("first", "second")]
@@ -93,7 +94,8 @@ class CloudCase:
     def all_starts(self, engine: str) -> list[Row]:
         first, second = self.starts(engine)
         return [first, replace(first, title=f"{self.title}: first node, without the indexer", sample="alone"),
-                replace(first, title=f"{self.title}: first node, indexed", sample="indexed"), second,
+                replace(first, title=f"{self.title}: first node, indexed", sample="indexed"),
+                replace(first, title=f"{self.title}: first node, indexed and traced", sample="traced"), second,
                 replace(first, title=f"{self.title}: three nodes at once", sample="together"),
                 replace(first, title=f"{self.title}: already on the node", sample="warm")]
 
@@ -106,6 +108,7 @@ class CloudCase:
             Row("The same without the indexer", name, "alone", "cpu_seconds"),
             Row("The same if the image has an index", name, "indexed", "cpu_seconds"),
             Row("Traffic until the program is ready, if the image has an index", name, "indexed", "received_bytes", MIB),
+            Row("The same with a trace too", name, "traced", "received_bytes", MIB),
             Row("Until the index exists", name, "index"),
             Row("Second node", name, "second"),
             Row("Until it has every chunk", name, "resident"),
@@ -124,7 +127,11 @@ PYTHON = CloudCase("Python", "python")
 TORCH = CloudCase("PyTorch", "torch")
 TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
 NODE, JVM = CloudCase("Node.js", "node"), CloudCase("JVM", "jvm")
-CLOUD_CASES = [NODE, JVM, PYTHON, TORCH, TORCH_ON_CLOUD_DISK]
+# Images that chunkd was not tuned to.
+FURTHER_CASES = [CloudCase(title + (", Docker" if uses_docker else ""), image, uses_docker=uses_docker)
+                 for image, title in {"static": "A static program", "database": "PostgreSQL", "layered": "Flask in 40 layers"}.items()
+                 for uses_docker in (False, True)]
+CLOUD_CASES = [NODE, JVM, PYTHON, TORCH, TORCH_ON_CLOUD_DISK, *FURTHER_CASES]
 # The README's starts.
 HEADLINES = {"PyTorch with CUDA (3 GB)": TORCH, "Python with SciPy": PYTHON, "a JVM": JVM, "Node.js": NODE}
 CLOUD_ENGINES = ["fanotify", "loop"]
@@ -159,6 +166,11 @@ EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed,
                copies("No index, registry at 50 ms", "unindexed")]
 MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
           *(Row(f"{size} in five shards, until it is verified", "large-model", size) for size in ("2 GB", "20 GB"))]
+MODEL_SIZES = {"model-90mb": "90 MB", "model-20gb": "20 GB"}
+INTERFACES = [Row(f"{size} by {way}, {title}, until it is read", name, f"{interface} {node}")
+              for name, size in MODEL_SIZES.items()
+              for interface, way in {"mount": "`mount`", "volume": "a volume", "service": "the Hub service"}.items()
+              for node, title in {"first": "from the Hub", "later": "from a peer"}.items()]
 LARGE_MODELS = [
     Row("Traffic from the Hub for 20 GB, with five agent kills and a two-minute outage", "large-model", "disturbed", "copies",
         FINE_COPIES),
@@ -278,7 +290,7 @@ def failed_pulls(row: Row) -> Row:
 MAIN_TABLES = {
     "slow-links": ("chunkd", "containerd", [SLOW_LINKS]),
     "builds": ("chunkd", "overlayfs", BUILDS),
-    "models": ("chunkd", "`hf download`", MODELS),
+    "models": ("chunkd", "`hf download`", MODELS + INTERFACES),
     "buckets": ("chunkd", "Without chunkd", BUCKETS),
     "costs": ("chunkd", "overlayfs", COSTS),
 }

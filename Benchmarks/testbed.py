@@ -33,6 +33,8 @@ class Testbed:
         self.variables = {"CHUNKD_PROGRAMS": programs or rig.PROGRAMS} | ({"CHUNKD_ENGINE": engine} if engine else {})
         self.zones = zones
         self.directory = Path(nodes.DIRECTORY)
+        # Programs that must end before the nodes do.
+        self.clients = contextlib.ExitStack()
 
     def __enter__(self) -> "Testbed":
         settings = Path(rig.WORK, "settings.yaml")
@@ -52,6 +54,7 @@ class Testbed:
         if failure:
             for log in sorted(self.directory.glob("n*/agent.log")):
                 rig.say("\n".join([f"{log}:", *log.read_text().splitlines()[-10:]]))
+        self.clients.close()
         self.registry.process.stop()
         self.take_down()
 

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import signal
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -16,11 +17,11 @@ import cloud_disk
 import hosts
 import rig
 from bench import Bench, Image
-from cloud_nodes import CHART_SETTINGS, WITHOUT_INDEXER, CloudRuntime, start_indexer
+from cloud_nodes import CHART_SETTINGS, RANGE_BYTES, WITHOUT_INDEXER, CloudRuntime, DockerRuntime, start_indexer
 from report import Run, show
 from rig import usage
-from rig.shaped import REGIONAL, Shape
-from rows import CloudCase
+from rig.shaped import REGIONAL, UNLIMITED, Shape
+from rows import HEADLINES, CloudCase
 from testbed import Testbed
 
 FIRST, SECOND = 1, 2
@@ -39,6 +40,7 @@ def busy_seconds() -> float:
 def cold_start(runtime: CloudRuntime, image: Image, case: CloudCase) -> Iterator[tuple[Run, float]]:
     """Yields the result and the time at which the pull began. On a cloud disk, the neighbor runs until the block ends."""
     testbed, node = runtime.testbed, runtime.node
+    runtime.activate()
     usage.prepare(image.blobs, min(8 * image.size, 10 * usage.GIBIBYTE))
     received, cpu = testbed.received_bytes(node), busy_seconds()
     with cloud_disk.neighbor(testbed.node_directory(node)) if case.has_cloud_disk else contextlib.nullcontext(Run()) as fsyncs:
@@ -48,6 +50,10 @@ def cold_start(runtime: CloudRuntime, image: Image, case: CloudCase) -> Iterator
                     "image_bytes": image.size, "received_bytes": testbed.received_bytes(node) - received}
         yield run, began
     run |= fsyncs
+
+
+def new_runtime(testbed: Testbed, node: int, snapshotter: str, case: CloudCase) -> CloudRuntime:
+    return (DockerRuntime if case.uses_docker else CloudRuntime)(testbed, node, snapshotter)
 
 
 def disk_limits(testbed: Testbed, case: CloudCase) -> contextlib.AbstractContextManager[None]:
@@ -69,12 +75,13 @@ def baseline(bench: Bench, case: CloudCase, snapshotter: str, _round: int) -> Ru
     """The sections of one run that differ only in the engine share it."""
     image = bench.real_image(case.image, is_indexed=False)
     with cloud_disk.new_disk(), Testbed(bench, 1, REGIONAL) as testbed:
-        runtime = CloudRuntime(testbed, FIRST, snapshotter)
+        runtime = new_runtime(testbed, FIRST, snapshotter, case)
         with disk_limits(testbed, case), cold_start(runtime, image, case) as (run, _):
             run |= registry_traffic(testbed, image)
         run["warm_seconds"] = warm_start(runtime, image)
         # After a conflict in its settings, containerd silently pulls without its transfer service, and so without ranges.
-        if snapshotter == "erofs" and run["requests"] <= len(image.blobs) + 3:
+        has_ranges = snapshotter == "erofs" and not case.uses_docker and max(map(os.path.getsize, image.blobs)) > RANGE_BYTES
+        if has_ranges and run["requests"] <= len(image.blobs) + 3:
             raise rig.Failed("containerd did not fetch layers in ranges")
     return show(f"containerd with {snapshotter}", run)
 
@@ -115,7 +122,7 @@ def keep_logs(testbed: Testbed, section: str) -> None:
 def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> dict[str, Run]:
     """The results by the name of their sample."""
     indexer = start_indexer(testbed)
-    runtimes = {node: CloudRuntime(testbed, node, "chunkd") for node in (FIRST, SECOND)}
+    runtimes = {node: new_runtime(testbed, node, "chunkd", case) for node in (FIRST, SECOND)}
     with disk_limits(testbed, case):
         with cold_start(runtimes[FIRST], image, case) as (first, began):
             require_engine(testbed, FIRST, image, engine)
@@ -144,13 +151,37 @@ def two_nodes(bench: Bench, case: CloudCase, engine: str, programs: str | None =
     return {name: show(name, run) for name, run in results.items()}
 
 
-def without_indexer(bench: Bench, case: CloudCase, engine: str, is_indexed: bool) -> Run:
-    """The first node's start. If the image has an index, it is from its pipeline."""
-    image, name = bench.real_image(case.image, is_indexed), "indexed" if is_indexed else "alone"
+@functools.cache
+def traced_image(bench: Bench, name: str) -> Image:
+    """An indexed image with the trace of one start, on a node of its own."""
+    image, trace = bench.real_image(name, owner="traced"), Path(rig.WORK, "start.trace")
+    with cloud_disk.new_disk(), Testbed(bench, 1, UNLIMITED, None, WITHOUT_INDEXER, zones="a") as testbed:
+        runtime, directory = CloudRuntime(testbed, FIRST, "chunkd"), testbed.node_directory(FIRST)
+        log, reference = directory / "record.log", image.reference(testbed.registry.host)
+        recorder = rig.Process([f"{rig.PROGRAMS}/chunkctl", "trace", "record", reference, "--file", trace, "--config",
+                                directory / "config.yaml", "--", "sh", "-c", f"echo begun; exec sleep {TIMEOUT}"], log)
+        testbed.clients.callback(recorder.stop)
+        rig.until(TIMEOUT, "the recording begins", lambda: "begun" in log.read_text() or recorder.child.poll() is not None)
+        runtime.pull(image)
+        runtime.run(image)
+        recorder.child.send_signal(signal.SIGINT)
+        if recorder.child.wait(TIMEOUT) != 0:
+            raise rig.Failed(log.read_text())
+    # The testbed's registry takes no uploads.
+    bench.chunkctl("trace", "attach", image.reference(bench.storage.host), trace, "--plain-http")
+    return image
+
+
+def without_indexer(bench: Bench, case: CloudCase, engine: str, name: str) -> Run:
+    """The first node's start: `alone` without an index, `indexed` with one from a pipeline, or `traced` with a trace too."""
+    image = traced_image(bench, case.image) if name == "traced" else bench.real_image(case.image, name == "indexed")
     with cloud_disk.new_disk(), Testbed(bench, 1, REGIONAL, engine, WITHOUT_INDEXER, zones="a") as testbed:
         with cold_start(CloudRuntime(testbed, FIRST, "chunkd"), image, case) as (run, _):
             require_engine(testbed, FIRST, image, engine)
         keep_logs(testbed, f"{case.section(engine)}-{name}")
+        if name == "traced":
+            log = testbed.node_directory(FIRST) / "agent.log"
+            rig.until(TIMEOUT, "the trace is replayed", lambda: '"access trace replayed"' in log.read_text())
     return show(name, run)
 
 
@@ -176,8 +207,10 @@ def measure(case: CloudCase, engine: str, bench: Bench) -> None:
     results = two_nodes(bench, case, engine)
     if bench.previous:
         bench.record("above warm", above_warm(results), above_warm(two_nodes(bench, case, engine, bench.previous)))
+    if case in HEADLINES.values():
+        results["traced"] = without_indexer(bench, case, engine, "traced")
     if case.is_ordinary:
-        results |= {"alone": without_indexer(bench, case, engine, False), "indexed": without_indexer(bench, case, engine, True)}
+        results |= {name: without_indexer(bench, case, engine, name) for name in ("alone", "indexed")}
         bench.record("together", together(bench, case, engine, bench.round), together(bench, case, None, bench.round))
     # No ratio depends on the default configuration, which takes the longest, so only the first round has it.
     sides = [baseline(bench, case, "erofs", bench.round), baseline(bench, case, "overlayfs", 0) if bench.round == 0 else None]

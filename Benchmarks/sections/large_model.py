@@ -24,15 +24,22 @@ MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 
 
 @contextlib.contextmanager
-def published(cluster: Cluster, size: int) -> Iterator[str]:
+def generated(size: int) -> Iterator[Path]:
     """The shards are sparse, so that the stand-in needs no disk. Each MiB begins with random bytes."""
-    name, generator = f"bench/model-{next(cluster.counter)}", random.Random(size)
+    generator = random.Random(size)
     with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
         for shard in range(SHARDS):
             with Path(directory, f"model-{shard}.safetensors").open("wb") as file:
                 file.truncate(size // SHARDS)
                 for offset in range(0, size // SHARDS - 4096, MEBIBYTE):
                     os.pwrite(file.fileno(), generator.randbytes(4096), offset)
+        yield Path(directory)
+
+
+@contextlib.contextmanager
+def published(cluster: Cluster, size: int) -> Iterator[str]:
+    name = f"bench/model-{next(cluster.counter)}"
+    with generated(size) as directory:
         cluster.hub.commit(name, directory)
         cluster.hub.log.clear()
         yield name

@@ -8,7 +8,7 @@ import os
 import subprocess
 import tarfile
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import rig
@@ -36,18 +36,20 @@ def shell_layer() -> Layer:
 
 
 class Docker:
-    def __init__(self, containerd: cri.Containerd, plugins: list[str]) -> None:
+    def __init__(self, containerd: cri.Client, plugins: list[str], launcher: Sequence[str] = (), registries: Sequence[str] = ()) -> None:
+        """`launcher` precedes dockerd's command line. `registries` have no TLS, and are not on loopback."""
         self.directory = Path(tempfile.mkdtemp(prefix="docker-", dir=containerd.directory.parent))
         self.cgroup, self.sockets = f"chunkd-{self.directory.name}", Path(tempfile.mkdtemp(prefix="d", dir="/run"))
         settings = {"features": {"containerd-snapshotter": True}, "storage-driver": containerd.snapshotter,
                     "authorization-plugins": plugins, "bridge": "none", "iptables": False, "ip6tables": False, "ip-forward": False,
                     "userland-proxy": False, "data-root": f"{self.directory}/data", "exec-root": str(self.sockets),
-                    "pidfile": f"{self.sockets}/pid", "containerd": str(containerd.socket), "cgroup-parent": f"/{self.cgroup}"}
+                    "pidfile": f"{self.sockets}/pid", "containerd": str(containerd.socket), "cgroup-parent": f"/{self.cgroup}",
+                    "insecure-registries": list(registries)}
         (self.directory / "daemon.json").write_text(json.dumps(settings))
         (self.directory / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": [f"{programs()}/usr/libexec/docker/cli-plugins"]}))
         self.prefix = ["env", f"PATH={os.environ['PATH']}:{programs()}/usr/bin:{programs()}/usr/sbin", f"DOCKER_CONFIG={self.directory}"]
         self.host = f"unix://{self.sockets}/sock"
-        self.process = rig.Process([*self.prefix, "dockerd", "--config-file", self.directory / "daemon.json", "-H", self.host],
+        self.process = rig.Process([*launcher, *self.prefix, "dockerd", "--config-file", self.directory / "daemon.json", "-H", self.host],
                                    self.directory / "docker.log")
 
     def __enter__(self) -> "Docker":
@@ -63,8 +65,11 @@ class Docker:
         for group in [*top.glob(self.cgroup), *top.glob(f"*/{self.cgroup}")]:
             subprocess.run(["find", group, "-depth", "-type", "d", "-delete"], check=False, capture_output=True, timeout=cri.TIMEOUT)
 
+    def command(self, *arguments: object) -> list[str]:
+        return [*self.prefix, "docker", "-H", self.host, *map(str, arguments)]
+
     def __call__(self, *arguments: object) -> str:
-        return str(rig.run(*self.prefix, "docker", "-H", self.host, *arguments, timeout=600))
+        return str(rig.run(*self.command(*arguments), timeout=600))
 
     def run(self, image: str, script: str) -> str:
         return self("run", "--rm", "--network", "none", image, "/bin/sh", "-ec", script)
@@ -91,12 +96,17 @@ class Docker:
 
 
 @contextlib.contextmanager
-def on_chunkd(host: Host) -> Iterator[Docker]:
-    """With the plugin that `chunkctl docker setup` installs."""
-    command = host.command("chunkctl", "docker", "plugin", "-n", "moby", "--address", host.containerd.socket, "--config", host.config)
-    plugin = rig.Process(["env", f"HOME={rig.WORK}", *command], host.directory / "plugin.log")
+def plugin(chunkctl: Sequence[str], containerd: cri.Client, config: Path) -> Iterator[list[str]]:
+    """Runs the plugin that `chunkctl docker setup` installs, and yields its name for `Docker`. A machine can have only one."""
+    command = [*chunkctl, "docker", "plugin", "-n", "moby", "--address", containerd.socket, "--config", config]
+    process = rig.Process(["env", f"HOME={rig.WORK}", *command], config.parent / "plugin.log")
     try:
-        with Docker(host.containerd, ["chunkd"]) as docker:
-            yield docker
+        yield ["chunkd"]
     finally:
-        plugin.stop()
+        process.stop()
+
+
+@contextlib.contextmanager
+def on_chunkd(host: Host) -> Iterator[Docker]:
+    with plugin(host.command("chunkctl"), host.containerd, host.config) as plugins, Docker(host.containerd, plugins) as docker:
+        yield docker

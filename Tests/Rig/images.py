@@ -5,6 +5,7 @@ import hashlib
 import json
 import os
 import shutil
+import tarfile
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -31,20 +32,34 @@ class Layer:
 
 @dataclass(frozen=True)
 class Recipe:
-    """An image is the base, the runtime, the libraries and the program, in one layer each."""
+    """An image is the base, the runtime, the libraries and the program, in one layer each. The libraries may have several."""
 
     runtime: Layer
-    libraries: Layer
+    libraries: Layer | tuple[Layer, ...]
     program: str
     command: list[str]
     compile: str = ""
+
+
+@dataclass(frozen=True)
+class StaticProgram:
+    """An image of one layer, with the executable from a wheel and the file that it runs."""
+
+    wheel: str
+    program: str
+    command: list[str]
 
 
 # Of Debian 12.
 PYTHON = "3.11"
 SITE_PACKAGES = f"usr/local/lib/python{PYTHON}/dist-packages"
 COMPILE_PYTHON = "python3 -m compileall -q -x /tests/ /usr/lib/python3* >&2"
-RECIPES = {
+POSTGRES = "/usr/lib/postgresql/15/bin"
+# Each follows those that it depends on.
+SMALL_LIBRARIES = """six pkg-resources markupsafe jinja2 itsdangerous colorama click blinker werkzeug flask certifi chardet
+    charset-normalizer idna urllib3 requests yaml greenlet sqlalchemy dateutil tz attr packaging pyparsing typing-extensions simplejson
+    jwt markdown pygments toml cachetools decorator wrapt prometheus-client psutil gunicorn tabulate"""
+RECIPES: dict[str, Recipe | StaticProgram] = {
     "python": Recipe(
         Layer("python3", COMPILE_PYTHON),
         Layer("python3-numpy python3-scipy python3-boto3",
@@ -67,6 +82,17 @@ RECIPES = {
         Layer("openjdk-17-jdk-headless", "ln -s /usr/lib/jvm/java-17-*/bin/java* /usr/bin; java -Xshare:dump"),
         Layer("libtomcat10-embed-java libtomcat10-java"),
         "App.java", ["java", "-cp", f"/app:{TOMCAT}", "App"], f"javac -cp {TOMCAT} /app/App.java"),
+    # It has 17 MiB. Later releases are much larger.
+    "static": StaticProgram("go-task-bin==3.44.1", "Taskfile.yml", ["/task"]),
+    # Its data directory is in the image, so that it starts as it would with an existing volume.
+    "database": Recipe(
+        Layer("postgresql-15"),
+        Layer(script=f"echo nobody:x:65534:65534::/: >>/etc/passwd; install -m 666 /etc/passwd /dev/null; install -d -o 65534 /data; "
+                     f"chroot --userspec=65534:65534 / {POSTGRES}/initdb --no-sync --auth trust --username postgres /data; rm /dev/null"),
+        "database.sh", ["chroot", "--userspec=65534:65534", "/", "env", f"PATH={POSTGRES}:/usr/bin", "sh", "/app/database.sh"]),
+    "layered": Recipe(
+        Layer("python3", COMPILE_PYTHON), tuple(Layer(f"python3-{name}", COMPILE_PYTHON) for name in SMALL_LIBRARIES.split()),
+        "service.py", ["python3", "/app/service.py"]),
 }
 
 
@@ -89,6 +115,11 @@ def archive() -> Archive:
     return Archive()
 
 
+def install_wheels(names: str, target: Path) -> None:
+    rig.run("python3", "-m", "pip", "install", "--quiet", "--no-cache-dir", "--no-compile", "--only-binary", ":all:",
+            "--python-version", PYTHON, "--target", target, *names.split(), timeout=3600)
+
+
 class Builder:
     """Fills one root directory step by step. Each layer has the files that its step added."""
 
@@ -101,16 +132,31 @@ class Builder:
         self.layers: list[dict[str, Any]] = []
         self.diff_ids: list[str] = []
 
-    def build(self, recipe: Recipe) -> None:
+    def build(self, recipe: Recipe | StaticProgram) -> None:
         (self.destination / "blobs/sha256").mkdir(parents=True)
+        if isinstance(recipe, Recipe):
+            self.add_layers(recipe)
+        else:
+            install_wheels(recipe.wheel, self.root)
+            self.add_files(self.root / "bin" / Path(recipe.command[0]).name, PROGRAMS / recipe.program)
+        shutil.rmtree(self.root)
+        self.write(recipe.command)
+
+    def add_files(self, *paths: Path) -> None:
+        """A layer with only these files, in its root directory."""
+        with tarfile.open(self.destination / "layer", "w") as archive:
+            for path in paths:
+                archive.add(path, path.name)
+        self.add_archive(self.destination / "layer")
+
+    def add_layers(self, recipe: Recipe) -> None:
         make_merged_usr(str(self.root))
-        for layer in (Layer(BASE, "echo root:x:0:0::/root:/bin/sh >/etc/passwd"), recipe.runtime, recipe.libraries):
+        libraries = recipe.libraries if isinstance(recipe.libraries, tuple) else [recipe.libraries]
+        for layer in (Layer(BASE, "echo root:x:0:0::/root:/bin/sh >/etc/passwd"), recipe.runtime, *libraries):
             self.add_layer(layer)
         (self.root / "app").mkdir()
         shutil.copy(PROGRAMS / recipe.program, self.root / "app")
         self.add_layer(Layer(script=recipe.compile))
-        shutil.rmtree(self.root)
-        self.write(recipe.command)
 
     def write(self, command: list[str]) -> None:
         config = self.add_document(
@@ -130,8 +176,7 @@ class Builder:
                     rig.run("bash", "-o", "pipefail", "-c", 'dpkg --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"',
                             package, self.root)
         if layer.wheels:
-            rig.run("python3", "-m", "pip", "install", "--quiet", "--no-cache-dir", "--no-compile", "--only-binary", ":all:",
-                    "--python-version", PYTHON, "--target", self.root / SITE_PACKAGES, *layer.wheels.split(), timeout=3600)
+            install_wheels(layer.wheels, self.root / SITE_PACKAGES)
         rig.run("unshare", "--fork", "--pid", "--mount-proc", f"--root={self.root}", "/bin/bash", "-ec",
                 f"{layer.script or ':'}; ldconfig", env={"PATH": "/usr/sbin:/usr/bin"}, timeout=3600)
         found = {Path(folder, name).relative_to(self.root) for folder, folders, files in os.walk(self.root) for name in folders + files}

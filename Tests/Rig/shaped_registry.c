@@ -158,6 +158,11 @@ static bool receive_head(int client, char head[HEAD_MAX]) {
             break;
         have += (size_t)count;
         head[have] = 0;
+        // Docker tries a TLS handshake first, and falls back only if the error has a status line.
+        if (head[0] == 0x16) {
+            dprintf(client, "HTTP/1.0 400 \r\n\r\n");
+            break;
+        }
         if (strstr(head, "\r\n\r\n"))
             return true;
     }
