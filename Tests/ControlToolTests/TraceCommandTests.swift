@@ -1,5 +1,6 @@
 import ControlAPI
 import Foundation
+import TestSupport
 import Testing
 
 @Suite struct TraceCommandTests {
@@ -60,6 +61,18 @@ import Testing
         await agent.end()
     }
 
+    @Test func theTraceOfACommandThatFailsIsNotAttached() async throws {
+        let (agent, scratch) = (try await ScriptedAgent(), try Scratch())
+        let registry = try IndexRegistry()
+        let run = try await ChunkctlRun.run(
+            "trace", "record", "\(registry.host)/app:1", "--attach", "--plain-http", "-f", scratch.path + "/out",
+            "--socket", agent.socket, "--", "/bin/false")
+        #expect(run.status == 1 && run.errors.contains("written, but not attached"), "\(run.errors)")
+        #expect(try registry.takeRequests().isEmpty)
+        #expect(scratch.read("out") == ScriptedAgent.trace)
+        await agent.end()
+    }
+
     @Test func itEndsAfterTheTimeAndEndsTheCommandToo() async throws {
         let (agent, scratch) = (try await ScriptedAgent(), try Scratch())
         // The command would outlast the test.
@@ -91,7 +104,7 @@ import Testing
 
     @Test(arguments: [
         ["record", "r.example/a:1", "--for", "soon"], ["record", "r.example/a:1", "--for", "0s"],
-        ["record", "no-registry"],
+        ["record", "no-registry"], ["record", "r.example/a:1", "--plain-http"],
         ["record", "r.example/a:1", "-f", "-", "-o", "json"], ["attach", "r.example/a:1"], ["show"],
     ])
     func wrongUsageExits2(arguments: [String]) async throws {

@@ -83,3 +83,19 @@ def test_base_is_not_read(scene):
             tracer.stop()
         found = calls.read_text()
         assert "/second-step" in found and "/unread/" not in found
+
+
+def test_a_pipeline_attaches_a_trace(scene):
+    """The command of docs/use/indexes.md. The first node that starts the image then replays the trace."""
+    files = Layer.of_files({name: scene.random.randbytes(4 << 20) for name in ("read", "unread")})
+    image = scene.image(docker.shell_layer(), files, is_indexed=True)
+    with Host(scene.disk / "pipeline", scene.registry) as host, docker.on_chunkd(host) as daemon:
+        start = daemon.command("run", "--rm", "--network", "none", image.reference, "/bin/cp", "/read", "/dev/null")
+        rig.run(*host.command("chunkctl", "trace", "record", image.reference, "--attach", "--config", host.config, "--", *start),
+                cwd=host.directory)
+        trace = host.control("trace", "show", image.reference)
+    assert "artifactDigest" in trace and {"/busybox", "/read"} <= {run["file"] for run in trace["runs"]}, trace
+    assert trace["chunks"] < trace["imageChunks"], trace
+    with Host(scene.disk / "first-node", scene.registry) as host:
+        host.containerd.pull(image)
+        rig.until(TIMEOUT, "the trace is replayed", lambda: '"access trace replayed"' in host.log("chunkd"))

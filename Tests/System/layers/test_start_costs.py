@@ -1,63 +1,23 @@
 """Counts what a start needs, so that a change which makes it slower fails without a timed test."""
 
-import contextlib
-import os
 import re
-import threading
-import time
-from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import rig
 from rig import cri
 from rig.memory_registry import Layer
+from rig.round_trips import round_trips
 
 from .scene import MEBIBYTE
 
 pytestmark = pytest.mark.healthy
 
 
-def is_idle(pids):
-    """Whether no other thread of these processes can run, or waits for a disk."""
-    for pid in pids:
-        for task in Path(f"/proc/{pid}/task").iterdir():
-            with contextlib.suppress(FileNotFoundError, ProcessLookupError):
-                if int(task.name) != threading.get_native_id() and (task / "stat").read_text().rsplit(") ", 1)[1][0] in "RD":
-                    return False
-    return True
-
-
-def round_trips(scene, host, action):
-    """The paths of the requests in each. The registry answers only when the node can do nothing else, so load adds none."""
-    pids = [os.getpid(), host.containerd.process.pid, *(pid for daemon in host.daemons for pid in host.pids(daemon))]
-    waiting, rounds, idle_checks = [], [], 0
-
-    def hold(path):
-        waiting.append((path, released := threading.Event()))
-        released.wait(cri.TIMEOUT)
-
-    with ThreadPoolExecutor() as pool, scene.registry.observing(hold):
-        done = pool.submit(action)
-        while not done.done():
-            time.sleep(0.01)
-            idle_checks = idle_checks + 1 if waiting and is_idle(pids) else 0
-            if idle_checks == 4:
-                requests, idle_checks = [waiting.pop(0) for _ in range(len(waiting))], 0
-                rounds.append([path for path, _ in requests])
-                for _, released in requests:
-                    released.set()
-    for _, released in waiting:
-        released.set()
-    done.result()
-    return rounds
-
-
-@pytest.mark.parametrize(("is_indexed", "limit"), [(True, 9), (False, 8)], ids=["lazy", "full"])
+@pytest.mark.parametrize(("is_indexed", "limit"), [(True, 7), (False, 7)], ids=["lazy", "full"])
 def test_round_trips_of_a_pull(scene, host, is_indexed, limit):
-    """containerd's own requests for the manifest and the config are among them."""
+    """Without the mirror. containerd's own requests for the manifest and the config are among them."""
     image = scene.image(*(scene.layer(f"file-{number}") for number in range(3)), is_indexed=is_indexed)
-    rounds = round_trips(scene, host, lambda: host.containerd.pull(image))
+    rounds = round_trips(scene.registry, [host], lambda: host.containerd.pull(image))
     assert len(rounds) <= limit, "\n".join(" ".join(path[:48] for path in paths) for paths in rounds)
 
 

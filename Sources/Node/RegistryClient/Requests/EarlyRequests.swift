@@ -1,4 +1,4 @@
-import Concurrency
+import LinuxSystem
 
 /// Requests that begin before their step of a pull, so that they share a round trip with an earlier step. Each result
 /// serves one caller. Without one, the step makes its own request. Thread-safe.
