@@ -87,6 +87,12 @@ extension MirrorService {
         earlyManifests.begin(EarlyManifest(access: access.id, image: image)) { () throws(RegistryError) in
             try await access.client.manifest(image)
         }
+        // containerd may begin without credentials again, although the registry has just refused that for the tag.
+        guard access.credential != nil, imageTable.withLock({ $0.isRestricted(image, now: now) }) else { return }
+        let anonymous = dependencies.accesses.access(image.registry, showing: nil, mayBeNode: false)
+        earlyManifests.begin(EarlyManifest(access: anonymous.id, image: image)) { () throws(RegistryError) in
+            throw RegistryError(.unauthorized, "\(image.name) requires credentials")
+        }
     }
 
     private func resolve(

@@ -5,7 +5,7 @@ import collections
 import pytest
 import rig
 from rig.container_host import index
-from rig.memory_registry import Layer
+from rig.memory_registry import LOGIN, Layer
 from rig.round_trips import round_trips
 
 from .scene import equal
@@ -33,8 +33,8 @@ def check(scene, node, image, limit, tags=2):
         counter.clear()
     rounds = round_trips(registry, scene.nodes, lambda: node.containerd.pull(image),
                          lambda: any(registry.sent[layer.digest] > 4096 for layer in image.layers))
+    rounds = [own for paths in rounds if (own := [path for path in paths if path.startswith(f"/v2/{image.repository}/")])]
     log = "\n".join(" ".join(path.split(image.repository)[-1][:24] for path in paths) for paths in rounds)
-    print(log)
     assert len(rounds) <= limit, log
     layers = {layer.digest for layer in image.layers}
     names = collections.Counter(name for paths in rounds for path in paths if (name := path.split("/", 2)[2]).split("/")[-1] not in layers)
@@ -76,3 +76,31 @@ def test_pull_of_an_image_that_is_there(scene):
     node, image = scene.nodes[0], new_image(scene, "again")
     node.containerd.pull(image)
     equal(len(check(scene, node, image, 2)), 1)
+
+
+def test_private_pulls(scene):
+    """Both requests for the tag are refused once, and the samples go with the config. The first pull learns the registry's scheme."""
+    node = scene.nodes[0]
+    first, full, lazy = (new_image(scene, "private/app") for _ in range(3))
+    # chunkctl has no password, so it indexes the image under a public name.
+    public = scene.registry.push(f"copy-of-{lazy.repository}:{lazy.tag}", lazy.layers)
+    scene.registry.content[public.repository] = scene.registry.content[lazy.repository]
+    index(public)
+    node.containerd.pull(first)
+    check(scene, node, full, 5, tags=4)
+    check(scene, node, lazy, 7, tags=4)
+    equal({layer["method"] for layer in node.pulled(lazy).values()}, {"lazy"})
+
+
+def test_an_early_manifest_serves_only_its_caller(scene):
+    node, image = scene.nodes[0], new_image(scene, "private/early")
+
+    def status(name, *options):
+        url = f"http://{node.settings['mirror']['listen']}/v2/{image.repository}/manifests/{name}?ns={scene.registry.host}"
+        return rig.run("curl", "-sS", "--noproxy", "*", "--output", "/dev/null", "--write-out", "%{http_code}", *options, url)
+
+    login = ["--user", f"{LOGIN['username']}:{LOGIN['password']}"]
+    equal(status(image.tag, "--head", *login), "404")
+    rig.until(30, "the manifest is requested", lambda: scene.registry.sent[image.manifest])
+    equal([status(image.manifest), status(image.manifest, "--user", f"{LOGIN['username']}:wrong"), status(image.manifest, *login)],
+          ["401", "404", "200"])
