@@ -75,6 +75,14 @@ private func head(_ status: Int, _ headers: (String, String)...) -> ResponseHead
         #expect(reader.keep(10).isEmpty)
     }
 
+    @Test func aPartWithStatus200IsTakenAsAPart() throws {
+        var reader = RangeReader(wanted: 10..<30, totalSize: 100)
+        try reader.accept(head(200, ("Content-Range", "bytes 10-29/100"), ("Content-Length", "20")), asked: 10..<30)
+        #expect(reader.keep(20) == 0..<20 && !reader.isRangeIgnored)
+        try reader.accept(head(200, ("Content-Range", "bytes 0-99/100"), ("Content-Length", "100")), asked: 10..<30)
+        #expect(reader.keep(100) == 10..<30 && reader.isRangeIgnored)
+    }
+
     @Test func aShorterPartIsGoneOnFrom() throws {
         var reader = RangeReader(wanted: 10..<30, totalSize: nil)
         try reader.accept(head(206, ("Content-Range", "bytes 10-14/*")), asked: 10..<30)

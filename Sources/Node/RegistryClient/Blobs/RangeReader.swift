@@ -44,6 +44,8 @@ struct RangeReader: Sendable {
                     .malformedResponse, "one range requested, multipart/byteranges received", status: 206)
             }
             try acceptPart(head, asked: asked)
+        // `rclone serve s3` sends a part with this status.
+        case 200 where Self.isPart(head): try acceptPart(head, asked: asked)
         case 200:
             try acceptWhole(head, asked: asked)
         case 416:
@@ -56,6 +58,13 @@ struct RangeReader: Sendable {
         default:
             throw RegistryError(.unexpectedStatus, "status \(head.status) to a range request", status: head.status)
         }
+    }
+
+    private static func isPart(_ head: ResponseHead) -> Bool {
+        guard let found = head.first("Content-Range").flatMap({ ContentRange($0) }), let part = found.range,
+            let total = found.totalSize
+        else { return false }
+        return head.contentLength == UInt64(part.count) && UInt64(part.count) < total
     }
 
     private mutating func acceptPart(_ head: ResponseHead, asked: Range<UInt64>?) throws(RegistryError) {
