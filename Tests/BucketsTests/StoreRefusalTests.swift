@@ -37,6 +37,25 @@ struct StoreRefusalTests {
             try error(400, "AuthorizationHeaderMalformed", "<Region>ap-south-1</Region>").fault == .region("ap-south-1")
         )
         #expect(try error(301, "PermanentRedirect", headers: ["x-amz-bucket-region": "evil.test/"]).fault == nil)
+        let abroad = try error(301, "PermanentRedirect", headers: ["x-amz-bucket-region": "cn-north-1"])
+        #expect(abroad.fault == nil && abroad.message.contains("cn-north-1"))
+    }
+
+    @Test func theDeniedActionAndThePolicyAreKept() throws {
+        let (user, resource) = (String(repeating: "u", count: 300), String(repeating: "expired/", count: 100))
+        let said = "User: \(user) is not authorized to perform: kms:Decrypt on resource: \(resource)"
+        let found = try error(
+            403, "AccessDenied", "<Message>\(said) with an explicit deny in a VPC endpoint policy</Message>")
+        #expect(found.message.contains("kms:Decrypt is denied") && found.message.hasSuffix("VPC endpoint policy')"))
+        #expect(!found.message.contains("s3:GetObject") && found.fault == nil && found.message.utf8.count < 700)
+        #expect(try !error(403, "AllAccessDisabled").message.contains("permission"))
+    }
+
+    @Test(arguments: [("AccessDenied", true), ("InvalidIdentityToken", false), ("RegionDisabledException", false)])
+    func onlyADenialIsBlamedOnTheTrustPolicy(code: String, isBlamed: Bool) throws {
+        let refusal = StoreRefusal(.assumeRole, "the role", at: try #require(BucketEndpoint("https://sts.test")))
+        let found = refusal.error(ResponseHead(status: 403, headers: []), Array("<Code>\(code)</Code>".utf8))
+        #expect(found.message.contains("trust policy") == isBlamed && found.message.contains(code))
     }
 
     @Test func aMessageRepeatsNoToken() throws {

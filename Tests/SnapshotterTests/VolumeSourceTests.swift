@@ -40,6 +40,7 @@ import Testing
             sent.credentials?.s3 == keys.merging(["AWS_REGION": "eu-west-1"]) { $1 } && sent.credentials?.token == nil)
         var role = bucket.merging(["roleArn": "arn"]) { $1 }
         #expect(try VolumeSource(attributes: role, secret: [:]).credentials?.s3?["AWS_WEB_IDENTITY_TOKEN"] == "jwt")
+        #expect(try refusal(role, keys).contains("cannot be combined with an access key"))
         role["csi.storage.k8s.io/serviceAccount.tokens"] = nil
         let error = #expect(throws: RPCError.self) { try VolumeSource(attributes: role, secret: [:]) }
         #expect(error?.message.contains("s3.serviceAccountTokens") == true)

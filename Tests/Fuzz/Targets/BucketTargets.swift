@@ -16,7 +16,9 @@ import RegistryClient
     _ = StoredChecksum.stated(in: head)
     require(ObjectVersion(head)?.eTag.utf8.contains { $0 < 32 } != true, "a control character in a header field")
     guard let endpoint = BucketEndpoint(BucketEndpoint.aws) else { return }
-    let error = StoreRefusal(.read, "'s3://b/k'", at: endpoint).error(head, bytes)
+    var refusal = StoreRefusal(.read, "'s3://b/k'", at: endpoint)
+    refusal.region = "us-east-1"
+    let error = refusal.error(head, bytes)
     require(!error.message.utf8.contains { $0 < 32 }, "a control character in a message")
     if case .region(let region)? = error.fault {
         let host = endpoint.url(bucket: "bucket", key: "", region: region)?.origin.host
@@ -37,7 +39,8 @@ import RegistryClient
     require(BucketEndpoint("\(endpoint)")?.description == "\(endpoint)", "an endpoint changes")
     guard let url = endpoint.url(bucket: name.bucket, key: lines[2], region: lines[3]) else { return }
     require(url.path == url.target, "a key changes its URL")
-    require(endpoint.isAWS || url.origin.description.hasSuffix(endpoint.settingsKey), "a request for another host")
+    let regional = endpoint.variant.flatMap { AWSRegion(lines[3])?.s3Host($0) }
+    require(url.origin.description.hasSuffix(regional ?? endpoint.settingsKey), "a request for another host")
 }
 
 /// A node's query to the indexer, and the indexer's answer.

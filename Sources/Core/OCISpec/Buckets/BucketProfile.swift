@@ -14,6 +14,9 @@ package struct BucketProfile: Hashable, Sendable, CustomStringConvertible {
         case region = "AWS_REGION"
         case endpoint = "AWS_ENDPOINT_URL_S3"
         case tokenService = "AWS_ENDPOINT_URL_STS"
+        case sessionName = "AWS_ROLE_SESSION_NAME"
+        case usesFIPS = "AWS_USE_FIPS_ENDPOINT"
+        case usesDualStack = "AWS_USE_DUALSTACK_ENDPOINT"
 
         /// In order of precedence.
         fileprivate var otherNames: [String] {
@@ -22,7 +25,8 @@ package struct BucketProfile: Hashable, Sendable, CustomStringConvertible {
             case .secretAccessKey: ["awsSecretAccessKey"]
             case .region: ["AWS_DEFAULT_REGION", "S3_REGION"]
             case .endpoint: ["AWS_ENDPOINT_URL", "AWS_S3_ENDPOINT", "S3_ENDPOINT"]
-            case .sessionToken, .role, .identityToken, .tokenService: []
+            case .sessionToken: ["AWS_SECURITY_TOKEN"]
+            case .role, .identityToken, .tokenService, .sessionName, .usesFIPS, .usesDualStack: []
             }
         }
     }
@@ -52,6 +56,11 @@ package struct BucketProfile: Hashable, Sendable, CustomStringConvertible {
     package var variables: [String: String] { Dictionary(uniqueKeysWithValues: values.map { ($0.rawValue, $1) }) }
     package var isEmpty: Bool { values.isEmpty }
     package var isAnonymous: Bool { values[.accessKeyID] == nil && values[.role] == nil }
+    package var variant: AWSRegion.Variant {
+        var variant: AWSRegion.Variant = values[.usesFIPS]?.lowercased() == "true" ? .fips : []
+        if values[.usesDualStack]?.lowercased() == "true" { variant.insert(.dualStack) }
+        return variant
+    }
 
     /// Why it cannot be used; nil if it can. It quotes no value.
     package var problem: String? {
@@ -66,6 +75,10 @@ package struct BucketProfile: Hashable, Sendable, CustomStringConvertible {
         }
         if values[.accessKeyID] == nil, values[.role] != nil, values[.identityToken] == nil {
             return "AWS_ROLE_ARN is set, but there is no web identity token"
+        }
+        for field in [Field.usesFIPS, .usesDualStack]
+        where !["true", "false"].contains(values[field]?.lowercased() ?? "false") {
+            return "\(field.rawValue): expected true or false"
         }
         let invalid: Field? = [.endpoint, .tokenService].first { values[$0].map { BucketEndpoint($0) == nil } ?? false }
         return invalid.map { "\($0 == .endpoint ? "the S3 endpoint" : $0.rawValue): expected \(BucketEndpoint.form)" }

@@ -10,8 +10,7 @@ final class BucketSessions: Sendable {
     private static let nodeLifetime: Duration = .seconds(30)
     private static let storedUser: String = "s3 "
 
-    /// `s3.endpoints`.
-    private let allowed: [BucketEndpoint]
+    private let cluster: BucketLocation.Cluster
     private let environment: AWSEnvironment
     private let node: Monitor<(profile: BucketProfile, end: ContinuousClock.Instant)?> = Monitor(nil)
     private let nodeReads: SingleFlight<Bool, BucketProfile> = SingleFlight()
@@ -19,7 +18,8 @@ final class BucketSessions: Sendable {
     private let regions = BucketRegions()
 
     init(allowed: [BucketEndpoint], environment: AWSEnvironment) {
-        (self.allowed, self.environment) = (allowed, environment)
+        cluster = BucketLocation.Cluster(allowed: allowed, agent: BucketProfile(variables: environment.variables))
+        self.environment = environment
     }
 
     /// The requester's own access, which is what a manifest needs.
@@ -29,10 +29,13 @@ final class BucketSessions: Sendable {
         if !given.isExclusive, profile.isAnonymous {
             // The node's credentials are only for the node's endpoint.
             let own: BucketProfile = try await nodeProfile()
-            if profile[.endpoint] == nil || endpoint(of: profile)?.description == endpoint(of: own)?.description {
-                let region: String? = profile[.region] ?? own[.region]
+            let stores: [String?] = [profile, own].map { cluster.endpoint(of: $0)?.description }
+            if profile[.endpoint] == nil || stores[0] == stores[1] {
+                let given: BucketProfile = profile
                 profile = own
-                profile[.region] = region
+                for field in [BucketProfile.Field.region, .usesFIPS, .usesDualStack] {
+                    profile[field] = given[field] ?? own[field]
+                }
             }
         }
         return try session(profile, reference, client, isExclusive: given.isExclusive)
@@ -47,6 +50,18 @@ final class BucketSessions: Sendable {
         let user: String = Self.storedUser + (session.profile[.accessKeyID] ?? session.profile[.role] ?? "").prefix(200)
         await session.client.keep(
             .password(username: user, password: String(decoding: text, as: UTF8.self)), ofRequestFor: session.reference)
+    }
+
+    func isKept(_ session: BucketSession) async -> Bool {
+        await stored(for: session.reference, session.client).contains(session.profile)
+    }
+
+    /// The most recently accepted first.
+    private func stored(for reference: Reference, _ client: RegistryClient) async -> [BucketProfile] {
+        await client.credentials(ofEarlierRequestsFor: reference).compactMap { credential in
+            guard case .password(_, let text) = credential else { return nil }
+            return (try? OCIJSON.decode([String: String].self, from: Array(text.utf8))).map(BucketProfile.init)
+        }
     }
 
     /// Runs a read with each set of credentials that it may use, until the store accepts one. If none is accepted, the first
@@ -71,10 +86,9 @@ final class BucketSessions: Sendable {
             guard let error: RegistryError = first else { return nil }
             guard error.fault == .expired else { throw error }
         }
-        for case .password(_, let text) in await client.credentials(ofEarlierRequestsFor: reference) {
-            guard let variables = try? OCIJSON.decode([String: String].self, from: Array(text.utf8)) else { continue }
+        for profile in await stored(for: reference, client) {
             let value: Value? = await attempt { () throws(RegistryError) in
-                try session(BucketProfile(variables: variables), reference, client, isExclusive: false)
+                try session(profile, reference, client, isExclusive: false)
             }
             if let value { return value }
             if let first, first.code == .cancelled || first.isOutage { throw first }
@@ -97,27 +111,15 @@ final class BucketSessions: Sendable {
         } catch { throw RegistryError(caught: error) }
     }
 
-    private func endpoint(of profile: BucketProfile) -> BucketEndpoint? {
-        guard let text: String = profile[.endpoint] else { return allowed.first }
-        return BucketEndpoint(text).map { $0.entry(in: allowed) ?? $0 }
-    }
-
     private func session(
         _ profile: BucketProfile, _ reference: Reference, _ client: RegistryClient, isExclusive: Bool
     ) throws(RegistryError) -> BucketSession {
-        if let problem: String = profile.problem { throw RegistryError(.configuration, problem) }
-        guard let name = BucketName(reference), let endpoint: BucketEndpoint = endpoint(of: profile) else {
-            throw RegistryError(.configuration, "\(reference.name) has no endpoint, since s3.endpoints is empty")
-        }
-        let hosts: [BucketEndpoint] = [endpoint, profile[.tokenService].flatMap { BucketEndpoint($0) }].compactMap {
-            $0
-        }
-        if isExclusive, let other: BucketEndpoint = hosts.first(where: { $0.entry(in: allowed) == nil }) {
-            throw RegistryError(
-                .configuration, "volumes may not use \(other): the cluster's operator must add it to s3.endpoints")
+        guard let name = BucketName(reference) else {
+            throw RegistryError(.configuration, "\(reference.name) is not in a bucket")
         }
         return BucketSession(
-            client: client, reference: reference, name: name, profile: profile, endpoint: endpoint,
-            isExclusive: isExclusive, identities: identities, regions: regions)
+            client: client, reference: reference, name: name, profile: profile,
+            location: try BucketLocation(profile, in: cluster, isExclusive: isExclusive), isExclusive: isExclusive,
+            identities: identities, regions: regions)
     }
 }

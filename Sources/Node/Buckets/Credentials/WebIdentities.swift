@@ -19,11 +19,13 @@ final class WebIdentities: Sendable {
         if let id: String = profile[.accessKeyID], let secret: String = profile[.secretAccessKey] {
             return AccessKey(id: id, secret: secret, sessionToken: profile[.sessionToken])
         }
-        guard let role: String = profile[.role], let token: String = profile[.identityToken] else { return nil }
+        guard let role: String = profile[.role], let token: String = profile[.identityToken],
+            let service: BucketEndpoint = session.location.tokenService
+        else { return nil }
         if let known = sessions.withLock({ $0[profile] }), .now < known.end { return known.key }
         do {
             return try await exchanges.run(profile) { [sessions] in
-                let key: AccessKey = try await Self.assume(role, with: token, session)
+                let key: AccessKey = try await Self.assume(role, with: token, at: service, session)
                 sessions.withLock { sessions in
                     sessions = sessions.count < Self.maxSessions ? sessions.filter { .now < $0.value.end } : [:]
                     sessions[profile] = (key, .now + Self.lifetime)
@@ -37,18 +39,17 @@ final class WebIdentities: Sendable {
     func discard(_ key: AccessKey?) { sessions.withLock { $0 = $0.filter { $0.value.key != key } } }
 
     private static func assume(
-        _ role: String, with token: String, _ session: BucketSession
+        _ role: String, with token: String, at service: BucketEndpoint, _ session: BucketSession
     ) async throws(RegistryError) -> AccessKey {
-        let service: BucketEndpoint = session.profile[.tokenService].flatMap { BucketEndpoint($0) } ?? session.endpoint
-        guard let url: HTTPURL = service.tokenService(region: session.region) else {
-            throw RegistryError(.configuration, "\(OCISpecError.quote(session.region)) is not a region of \(service)")
-        }
+        let url = HTTPURL(root: service.origin)
         var refusal = StoreRefusal(.assumeRole, "the role " + OCISpecError.quote(role), at: service)
         refusal.secrets = [token]
-        var call = try OriginCall(url, query: [], refusal, service, session.reference)
+        // As for S3, one entry in `registries` has the TLS settings of all regions.
+        let isRegional: Bool = session.endpoint.isAWS && session.profile[.tokenService] == nil
+        var call = try OriginCall(url, query: [], refusal, isRegional ? session.endpoint : service, session.reference)
         let form: RequestSigner.Fields = [
             ("Action", "AssumeRoleWithWebIdentity"), ("Version", "2011-06-15"), ("RoleArn", role),
-            ("RoleSessionName", "chunkd"), ("WebIdentityToken", token),
+            ("RoleSessionName", session.profile[.sessionName] ?? "chunkd"), ("WebIdentityToken", token),
         ]
         (call.method, call.body, call.isExclusive) = (.post, Array(RequestSigner.query(form).utf8), session.isExclusive)
         call.headers = [("Content-Type", "application/x-www-form-urlencoded")]

@@ -10,17 +10,15 @@ struct BucketSession: Sendable {
     let reference: Reference
     let name: BucketName
     let profile: BucketProfile
-    let endpoint: BucketEndpoint
+    let location: BucketLocation
     /// Whether it acts for a pod.
     let isExclusive: Bool
     let identities: WebIdentities
     let regions: BucketRegions
 
-    /// The region that the store has named, or else the profile's.
-    var region: String {
-        regions[name.bucket, endpoint] ?? profile[.endpoint].flatMap { BucketEndpoint($0)?.region } ?? profile[.region]
-            ?? "us-east-1"
-    }
+    var endpoint: BucketEndpoint { location.endpoint }
+    /// The region that the store has named, or else the configured one.
+    var region: String { regions[name.bucket, location] ?? location.region }
 
     // MARK: - Listing
 
@@ -58,7 +56,8 @@ struct BucketSession: Sendable {
             }
         } catch {
             // The object has another size now.
-            throw error.status == 416 || error.code == .tooLarge && length < count ? .changed(object.name) : error
+            let isResized: Bool = error.status == 416 || error.code == .tooLarge && length < count
+            throw await cause(of: isResized ? .changed(object.name) : error, object, eTag: entry.eTag)
         }
         (object.version, object.region) = (ObjectVersion(result.head), region)
         guard let version: ObjectVersion = object.version else {
@@ -66,7 +65,7 @@ struct BucketSession: Sendable {
         }
         let size: UInt64? = result.head.first("Content-Range").flatMap { ContentRange($0)?.totalSize }
         guard version.eTag == entry.eTag || entry.size == 0, size ?? length == entry.size, result.body.count == length
-        else { throw .changed(object.name) }
+        else { throw await cause(of: .changed(object.name), object, eTag: entry.eTag) }
         return (object, result.body)
     }
 
@@ -79,7 +78,10 @@ struct BucketSession: Sendable {
         }
         // Naming a version takes the permission s3:GetObjectVersion, which many roles lack.
         do throws(RegistryError) { return try await attempt([]) } catch let change {
-            guard change.fault == .changed, let id: String = object.version?.id else { throw change }
+            guard change.fault == .changed, let version: ObjectVersion = object.version else { throw change }
+            guard let id: String = version.id else {
+                throw change.status == 412 ? await cause(of: change, object, eTag: version.eTag) : change
+            }
             do throws(RegistryError) { return try await attempt([("versionId", id)]) } catch {
                 throw error.code == .unauthorized && error.fault == nil ? change : error
             }
@@ -129,7 +131,7 @@ struct BucketSession: Sendable {
             }
             do throws(RegistryError) { return try await send(call) } catch {
                 if case .region(let actual)? = error.fault, !isRedirected {
-                    (regions[name.bucket, endpoint], isRedirected) = (actual, true)
+                    (regions[name.bucket, location], isRedirected) = (actual, true)
                 } else if error.code == .unauthorized, access != nil, profile[.accessKeyID] == nil, !isRenewed {
                     // A session can expire, be revoked, or be lost by a store that restarts.
                     identities.discard(access)
@@ -184,13 +186,18 @@ final class BucketRegions: Sendable {
 
     private let known: Monitor<[String: String]> = Monitor([:])
 
-    subscript(bucket: String, endpoint: BucketEndpoint) -> String? {
-        get { known.withLock { $0["\(endpoint)/\(bucket)"] } }
+    subscript(bucket: String, location: BucketLocation) -> String? {
+        get { known.withLock { $0[Self.key(bucket, location)] } }
         set {
             known.withLock { known in
                 if known.count >= Self.maxCount { known = [:] }
-                known["\(endpoint)/\(bucket)"] = newValue
+                known[Self.key(bucket, location)] = newValue
             }
         }
+    }
+
+    /// AWS's partitions have separate buckets of the same name.
+    private static func key(_ bucket: String, _ location: BucketLocation) -> String {
+        "\(location.endpoint)/\(bucket)/\(AWSRegion(location.region)?.partition.name ?? "")"
     }
 }

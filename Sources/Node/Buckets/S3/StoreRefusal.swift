@@ -49,12 +49,14 @@ package struct StoreRefusal: Sendable {
         // The other elements may repeat the request, with its token.
         let said: String = secrets.reduce(document["Message"] ?? "") { $0.replacing($1, with: "[secret]") }
         let words: String = [code, said].filter { !$0.isEmpty }.joined(separator: ": ")
+        // AWS names the policy at the end, and all of it must fit into a pod's event.
+        let shown: String = words.count > 380 ? "\(words.prefix(150))...\(words.suffix(227))" : words
         let answer: String =
-            "status \(head.status)" + (words.isEmpty ? "" : ", " + OCISpecError.quote(words, limit: 200))
+            "status \(head.status)" + (words.isEmpty ? "" : ", " + OCISpecError.quote(shown, limit: 380))
         let actual: String? = head.first("x-amz-bucket-region") ?? document["Region"]
         let (kind, text, fault): Verdict =
             temporary(head, code) ?? misdirected(head, code, to: actual) ?? outdated(head, code, said)
-            ?? refused(head, code)
+            ?? refused(head, code, said)
         var error = RegistryError(kind, "\(text) (\(answer))", status: head.status)
         error.cause = fault
         return error
@@ -71,9 +73,12 @@ package struct StoreRefusal: Sendable {
     }
 
     private func misdirected(_ head: ResponseHead, _ code: String, to actual: String?) -> Verdict? {
-        if let actual, actual != region, head.status <= 400, endpoint.accepts(region: actual) {
+        if let actual, actual != region, head.status <= 400, action != .assumeRole,
+            endpoint.isAWS ? AWSRegion(actual) != nil : endpoint.accepts(region: actual)
+        {
             let text: String = "\(subject) is in the region \(actual), not \(region): set the region, or its endpoint"
-            return (.configuration, text, .region(actual))
+            let leavesPartition: Bool = endpoint.isAWS && AWSRegion(actual)?.partition != AWSRegion(region)?.partition
+            return (.configuration, text, endpoint.accepts(region: actual) && !leavesPartition ? .region(actual) : nil)
         }
         if (300..<400).contains(head.status) {
             return (.redirectRefused, "\(endpoint) redirects \(subject) elsewhere: use the endpoint of its region", nil)
@@ -93,7 +98,7 @@ package struct StoreRefusal: Sendable {
             return (.unreachable, "this node's clock \(amount)\(side) that of \(endpoint): synchronize it", nil)
         }
         if ["ExpiredToken", "ExpiredTokenException", "TokenRefreshRequired"].contains(code)
-            || head.status < 404 && said.lowercased().contains("expired")
+            || head.status < 404 && said.lowercased().contains("expired") && Self.deniedAction(in: said) == nil
         {
             return (.unauthorized, "the credentials for \(subject) have expired", .expired)
         }
@@ -101,24 +106,38 @@ package struct StoreRefusal: Sendable {
         return (.notFound, RegistryError.changed(subject).message, .changed)
     }
 
-    private func refused(_ head: ResponseHead, _ code: String) -> Verdict {
+    /// The action in AWS's "User: … is not authorized to perform: kms:Decrypt on resource: …".
+    private static func deniedAction(in said: String) -> Substring? {
+        guard let words: Range<String.Index> = said.firstRange(of: "not authorized to perform: ") else { return nil }
+        return said[words.upperBound...].prefix(64).prefix { $0.isASCII && ($0.isLetter || $0.isNumber || $0 == ":") }
+    }
+
+    private func denial(_ said: String) -> String {
+        if let missingCredentials { return "no credentials were sent: \(missingCredentials)" }
+        if let named: Substring = Self.deniedAction(in: said) { return "\(named) is denied" }
+        return "the credentials need the permission " + (action == .list ? "s3:ListBucket" : "s3:GetObject")
+    }
+
+    private func refused(_ head: ResponseHead, _ code: String, _ said: String) -> Verdict {
         switch (code, action) {
         case ("InvalidObjectState", _):
             return (.notFound, "\(subject) is archived: restore it, or leave it out with an exclude pattern", nil)
         case ("NoSuchBucket", _): return (.notFound, "the bucket of \(subject) does not exist at \(endpoint)", nil)
-        case ("InvalidAccessKeyId", _): return (.unauthorized, "\(endpoint) does not know the access key", nil)
+        case ("InvalidAccessKeyId", _):
+            let partition: String? = endpoint.isAWS ? AWSRegion(region)?.partition.name : nil
+            let place: String = partition.map { " in the partition \($0) of the region \(region)" } ?? ""
+            return (.unauthorized, "\(endpoint) does not know the access key" + place, nil)
         case ("SignatureDoesNotMatch", _):
             return (.unauthorized, "\(endpoint) rejects the signature: check AWS_SECRET_ACCESS_KEY", nil)
         case ("InvalidToken", _): return (.unauthorized, "\(endpoint) rejects the session token", nil)
-        case (_, .assumeRole):
+        case ("AccessDenied", .assumeRole):
             return (.unauthorized, "the web identity may not assume \(subject): check the role's trust policy", nil)
+        case (_, .assumeRole): return (.unauthorized, "\(endpoint) gives no session of \(subject)", nil)
         case _ where head.status == 401 || head.status == 403:
-            let (verb, permission): (String, String) =
-                action == .list ? ("list", "s3:ListBucket") : ("read", "s3:GetObject")
-            let reason: String =
-                missingCredentials.map { "no credentials were sent: \($0)" }
-                ?? "the credentials need the permission \(permission)"
-            return (.unauthorized, "cannot \(verb) \(subject) at \(endpoint): \(reason)", nil)
+            // Other codes have other causes than a permission, such as a disabled account or key.
+            let isDenial: Bool = ["", "AccessDenied"].contains(code) || missingCredentials != nil
+            let text: String = "cannot \(action == .list ? "list" : "read") \(subject) at \(endpoint)"
+            return (.unauthorized, isDenial ? "\(text): \(denial(said))" : text, nil)
         default: return (.unexpectedStatus, "\(endpoint) refuses a request for \(subject)", nil)
         }
     }

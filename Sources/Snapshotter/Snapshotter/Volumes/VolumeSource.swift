@@ -59,7 +59,12 @@ package struct VolumeSource: Sendable {
         var variables: [String: String] = secret
         for (key, field) in bucketKeys { variables[field.rawValue] = attributes[key] ?? secret[field.rawValue] }
         var profile = BucketProfile(variables: variables)
-        if profile[.role] != nil, profile[.accessKeyID] == nil, profile[.identityToken] == nil {
+        if profile[.role] != nil, profile[.accessKeyID] != nil {
+            throw RPCError(
+                .invalidArgument,
+                "roleArn and AWS_ROLE_ARN are for the pod's service account, and cannot be combined with an access key")
+        }
+        if profile[.role] != nil, profile[.identityToken] == nil {
             let text = Data((attributes[kubeletPrefix + "serviceAccount.tokens"] ?? "").utf8)
             guard let token = try? JSONDecoder().decode([String: ServiceAccountToken].self, from: text)[audience] else {
                 throw RPCError(

@@ -42,6 +42,10 @@ enum ModelRequests {
                 if error.code == .unauthorized, profile.isAnonymous, Environment.all["SUDO_USER"] != nil {
                     throw ControlError(error.code, error.message, hint: "to keep your credentials: sudo --preserve-env")
                 }
+                if error.hint.contains(".caFile") {
+                    throw ControlError(
+                        error.code, error.message, hint: "AWS_CA_BUNDLE and ca_bundle are not supported; " + error.hint)
+                }
                 guard error.code == .unauthorized, error.message.contains("have expired") else { throw error }
                 // A process that returns only expired credentials must not be asked forever.
                 if .now < started + .seconds(10) { earlyExpiries += 1 }
