@@ -67,6 +67,8 @@ final class FakeService: ControlService {
         return ExplainReply(subject: "r.example/a:1", kind: "image", blobs: [blob])
     }()
 
+    func renewVolume(_ request: VolumeRequest) async throws -> VolumeRenewalReply { VolumeRenewalReply() }
+
     func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         note("volume \(request.credentials?.token ?? "anonymous")")
         return try await mount(MountRequest(reference: request.reference), progress: progress)

@@ -80,6 +80,8 @@ final class ScriptedAgent: ControlService {
     var hub: HubOverrides? { lastHub.withLock { $0 } }
     private let lastHub = Mutex<HubOverrides?>(nil)
 
+    func renewVolume(_ request: VolumeRequest) async throws -> VolumeRenewalReply { VolumeRenewalReply() }
+
     func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         throw ControlError(.forbidden, "chunkctl has no volumes")
     }

@@ -141,6 +141,25 @@ final class VolumeDriverTests {
         #expect(driver?.log.contains("hf_hidden") == false)
     }
 
+    @Test("a mounted volume passes on its pod's newer token, while the agent hangs")
+    func renewal() async throws {
+        try start()
+        for token in ["first", "second"] {
+            let error = await publish([Self.mounted], "s3://bucket/model") {
+                $0.secrets = [:]
+                $0.volumeContext["roleArn"] = "models"
+                $0.volumeContext["csi.storage.k8s.io/serviceAccount.tokens"] =
+                    #"{"sts.amazonaws.com":{"token":"\#(token)"}}"#
+            }
+            #expect(error == nil)
+        }
+        let isRenewed = Wait.until(.seconds(30)) {
+            requests.withLock { $0.contains { $0.hasPrefix("POST /v1/volume-renewals ") && $0.contains("second") } }
+        }
+        #expect(isRenewed && requests.withLock { $0.count } == 2)
+        #expect(await unpublish(at: target) == nil)
+    }
+
     @Test("refusals, wrong digests and malformed responses mount nothing")
     func refusals() async throws {
         try start()

@@ -27,6 +27,10 @@ package struct ControlRoute: Sendable {
         },
         stream("/v1/volumes", volume, "For the CSI driver: mounts an image if the given credentials can fetch it now.")
         { try await $0.mountVolume($1, progress: $2) },
+        post(
+            "/v1/volume-renewals", "volume_renewal",
+            "For the CSI driver: stores a mounted volume's newer S3 credentials if its model is incomplete."
+        ) { try await $0.renewVolume($1) },
         post("/v1/umounts", "umount", "Unmounts an image, unless directories or containers still use it.") {
             try await $0.umount($1)
         },

@@ -10,6 +10,8 @@ package protocol ControlService: Sendable {
     func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply
     /// The same, but only if the origin serves the image to exactly the request's credentials, even if it is cached.
     func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply
+    /// Stores a mounted volume's current credentials, if its model needs them and its store accepts them.
+    func renewVolume(_ request: VolumeRequest) async throws -> VolumeRenewalReply
     /// The gate removes the image's mount unless other directories or containers still use it.
     func umount(_ request: UmountRequest) async throws -> UmountReply
     /// Mounts an image for containers, or says why not. `progress` shows that layers are still being downloaded.

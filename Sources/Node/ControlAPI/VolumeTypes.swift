@@ -17,6 +17,11 @@ package struct VolumeRequest: Codable, Hashable, Sendable {
     }
 }
 
+/// Answer to `POST /v1/volume-renewals`.
+package struct VolumeRenewalReply: Codable, Equatable, Sendable {
+    package init() {}
+}
+
 /// The contents of a volume's Secret.
 package struct VolumeCredentials: Codable, Hashable, Sendable, CustomStringConvertible {
     /// A Hub token. Used only for `hf://` references.

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 import rig
-from models.support import MIB, expect_at_most, expect_equal, expect_files, post
+from models.support import MIB, expect_at_most, expect_equal, expect_files, invert_bytes, post
 from rig.bucket_store import PORT, SECRET, key
 from rig.hub_cluster import HOST
 
@@ -90,6 +90,50 @@ def test_web_identity(scene):
     # The store forgets its sessions.
     scene.front.sessions.clear()
     expect_volume(scene, WEB_IDENTITY, files)
+
+
+def test_renewed_token(scene):
+    """The token of the mount is no longer valid when the model turns out to be damaged."""
+    files, node, newer = scene.put(scene.model()), scene.node, WEB_IDENTITY | {"AWS_WEB_IDENTITY_TOKEN": TOKEN + "2"}
+    mounted = scene.volume(WEB_IDENTITY)["result"]
+
+    def renew(variables):
+        return post(node, "volume-renewals", {"reference": scene.reference, "credentials": {"s3": variables}})
+
+    scene.front.trusts = lambda _role, token: token == TOKEN + "2"
+    scene.front.expire_sessions()
+    scene.front.log.clear()
+    assert "error" not in renew(newer)
+    expect_equal(scene.front.log, [])
+    invert_bytes(node.blobs(len(files["model.safetensors"]))[0], MIB)
+    assert node.attempt("verify", "--repair", mounted["manifestDigest"]).returncode
+    assert "trust policy" in renew(WEB_IDENTITY | {"AWS_WEB_IDENTITY_TOKEN": SECRET})["error"]["message"]
+    assert "s3.endpoints" in renew(newer | {"AWS_ENDPOINT_URL": f"http://{HOST}:{PORT}"})["error"]["message"]
+    for _ in range(3):
+        assert "error" not in renew(newer)
+    expect_equal(sum("list-type" in request.query for request in scene.front.log), 1)
+    expect_files(Path(mounted["mountPath"]), files)
+    post(node, "umounts", {"manifestDigest": mounted["manifestDigest"]})
+
+
+def test_faults_that_look_like_an_overwrite(scene):
+    scene.put({"model.safetensors": scene.weights(2)})
+
+    def served_with(**fields):
+        def after(request, headers, block):
+            if "list-type" not in request.query:
+                headers |= {name.replace("_", "-"): value for name, value in fields.items()}
+            return block
+
+        return after
+
+    scene.front.faults.before = lambda request: (412, "PreconditionFailed", "") if "if-match" in request.headers else None
+    expect_denied(scene, READER, "refuses If-Match")
+    scene.front.reset()
+    scene.front.faults.after = served_with(etag='"other"')
+    expect_denied(scene, READER, "but serves it with '\"other\"'")
+    scene.front.faults.after = served_with(etag='W/"other"', x_goog_stored_content_encoding="gzip")
+    expect_denied(scene, READER, "Content-Encoding gzip")
 
 
 def test_profiles(scene):

@@ -17,8 +17,10 @@ spec:
   # The driver logs which pod mounted which digest.
   podInfoOnMount: true
   {{- if .Values.s3.serviceAccountTokens }}
-  # A day, as for EKS's own pods, so that lazy reads can still renew their session long after the mount.
+  # A day, as for EKS's own pods.
   tokenRequests: [{audience: sts.amazonaws.com, expirationSeconds: 86400}]
+  # The kubelet then passes on newer tokens, with which lazy reads renew their sessions.
+  requiresRepublish: true
   {{- end }}
   # Volumes are read-only, so the kubelet must not try to change their group.
   fsGroupPolicy: None

@@ -22,6 +22,7 @@ package final class AgentService: ControlService {
     let cluster: ClusterNode?
     let bypassedPulls: BypassedPulls
     private let mounter: Mounter
+    private let renewal: VolumeRenewal
     private let administration: ImageAdministration
     private let prefetcher: Prefetcher
     private let retainer: Retainer
@@ -64,6 +65,7 @@ package final class AgentService: ControlService {
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
         maps = ResidencyMaps(images: images, soleMirror: status.soleMirror)
         mounter = Mounter(images: images, metrics: node.metrics, logger: node.logger)
+        renewal = VolumeRenewal(images: images, settings: settings)
         administration = ImageAdministration(images: images, metrics: node.metrics, logger: node.logger)
         prefetcher = Prefetcher(
             images: images, fetchQueue: fetchQueue, registry: node.registry, events: events,
@@ -154,6 +156,9 @@ package final class AgentService: ControlService {
         -> MountReply
     {
         try await mounter.mountVolume(request, progress: progress)
+    }
+    package func renewVolume(_ request: VolumeRequest) async throws -> VolumeRenewalReply {
+        try await renewal.renew(request)
     }
     package func umount(_ request: UmountRequest) async throws -> UmountReply {
         try await administration.umount(request)

@@ -87,6 +87,15 @@ struct VolumeAgent: Sendable {
         }
     }
 
+    /// Offers chunkd the current credentials of a mounted volume. The kubelet's next call repeats that.
+    func renew(_ source: VolumeSource) async {
+        let request = Request(reference: source.reference.description, credentials: source.credentials)
+        do {
+            let response = try await socket.post(request, to: "/v1/volume-renewals", until: .now() + .seconds(30))
+            if let refusal: Refusal = Line.last(of: response.body)?.error { throw Self.error(refusal, source) }
+        } catch { ToleratedErrors.note("cannot renew a volume's credentials", error) }
+    }
+
     /// Lets chunkd unmount an image unless it has other users. If chunkd is down, eviction does that later.
     func release(_ image: Digest) async {
         do {

@@ -21,7 +21,7 @@ struct VolumeService: Sendable {
         let target: String = try claim(path)
         defer { busy.update { _ = $0.remove(target) } }
         // A restarted kubelet publishes all volumes again. They keep their content, and need no agent.
-        if try mounts.isMounted(target) { return }
+        if try mounts.isMounted(target) { return renew(attributes, secret) }
         guard !isUnmountOnly else {
             throw RPCError(.failedPrecondition, "chunkd's CSI driver is being removed from this node")
         }
@@ -43,6 +43,14 @@ struct VolumeService: Sendable {
         guard let image: Digest = try mounts.remove(target) else { return }
         logger.info("volume unmounted", metadata: ["manifest": "\(image)", "path": "\(target)"])
         Task { await agent.release(image) }
+    }
+
+    /// Passes on the pod's current token or Secret. It cannot fail the call, after which a kubelet may delete the volume's
+    /// directory.
+    private func renew(_ attributes: [String: String], _ secret: [String: String]) {
+        guard let source = try? VolumeSource(attributes: attributes, secret: secret), source.credentials?.s3 != nil
+        else { return }
+        Task { await agent.renew(source) }
     }
 
     private func claim(_ path: String) throws -> String {
