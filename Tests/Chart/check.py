@@ -7,6 +7,7 @@ import json
 import pathlib
 import re
 import sys
+from urllib.parse import urlsplit
 
 import jsonschema
 import yaml
@@ -69,7 +70,23 @@ def check_mirror_pod(pod, values):
     expect(pod["hostNetwork"], "containerd cannot reach the mirror")
 
 
+def check_names(pod, values):
+    """An agent that serves images has the node's resolver, and still gets the addresses of stores in the cluster."""
+    containers = {container["name"]: container for container in pod["containers"]}
+    if not values["containerd"]["defaultSnapshotter"] or "gate" not in containers:
+        return
+    paths = {volume["name"]: volume["hostPath"]["path"] for volume in pod["volumes"] if "hostPath" in volume}
+    mounts = {mount["mountPath"]: paths.get(mount["name"]) for mount in containers["agent"]["volumeMounts"]}
+    expect(pod["dnsPolicy"] == "Default" or mounts.get("/etc/resolv.conf") == "/etc/resolv.conf", "pulls depend on the cluster's DNS")
+    hosts = [urlsplit(url).hostname for url in values["chunkd"].get("s3", {}).get("endpoints", [])]
+    if services := [host for host in hosts if "svc" in host.split(".")]:
+        found = containers.get("service-names", {}).get("env")
+        expect(found == [{"name": "NAMES", "value": " ".join(services)}], f"only {found} of {services} are looked up")
+        expect(pod["dnsPolicy"] == "ClusterFirstWithHostNet" and "/run/chunkd-services" in mounts, "the agent gets no addresses")
+
+
 def check_pod(pod, values):
+    check_names(pod, values)
     volumes = {volume["name"]: volume for volume in pod["volumes"]}
     for container in pod.get("initContainers", []) + pod["containers"]:
         name, context = container["name"], container["securityContext"]

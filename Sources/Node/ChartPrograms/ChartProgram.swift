@@ -11,6 +11,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
     case testRegistry = "test-registry"
     case certificate = "node-certificate"
     case labels = "node-labels"
+    case serviceNames = "service-names"
 
     /// Runs the program that the first argument names. Never returns.
     package static func start(_ arguments: [String]) -> Never {
@@ -30,6 +31,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
             case .test: try program.runUntilSignal { try await ChartTest(pod).run(say: say) }
             case .testRegistry: try program.runUntilSignal { try await TestRegistry(pod).run() }
             case .labels: try program.runUntilSignal { try await LabelReader(pod, say: say).follow() }
+            case .serviceNames: try program.runUntilSignal { try await ServiceNames(pod: pod, say: say).follow() }
             }
         } catch { program.fail(error) }
         _exit(0)
@@ -44,7 +46,7 @@ package enum ChartProgram: String, CaseIterable, Sendable {
             _exit(0)
         }
         while try signals.wait().signals.isEmpty {}
-        if ![.labels, .testRegistry].contains(self) { throw ProgramError("interrupted") }
+        if ![.labels, .serviceNames, .testRegistry].contains(self) { throw ProgramError("interrupted") }
     }
 
     private func say(_ message: String) {

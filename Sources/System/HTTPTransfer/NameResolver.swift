@@ -12,7 +12,11 @@ package final class NameResolver: Sendable {
     package typealias LookUp = @Sendable (_ name: String) -> Result<[String], NameError>
 
     /// The resolver of this process. All clients share it, since names have the same addresses for all.
-    package static let shared = NameResolver()
+    package static let shared = NameResolver { name in
+        addresses(ofService: name, in: serviceDirectory).map { .success($0) } ?? system(name)
+    }
+    /// In the chart's pod, it has a file with the addresses of each Service that the node's resolver does not know.
+    package static let serviceDirectory: String = "/run/chunkd-services"
 
     private struct State {
         var table = NameTable()
@@ -69,6 +73,16 @@ package final class NameResolver: Sendable {
 
     /// Limit of addresses that are taken from one answer.
     private static let maxAddresses = 16
+
+    /// Nil for other names than those of Kubernetes Services, and if the directory has no addresses. Blocks.
+    package static func addresses(ofService name: String, in directory: String) -> [String]? {
+        guard name.split(separator: ".").dropFirst().contains("svc"), !name.contains("/") else { return nil }
+        let text: [UInt8]? = tolerating("cannot read the addresses of a Service", mayBeMissing: true) {
+            try File(path: "\(directory)/\(name)", flags: O_RDONLY).contents(limit: 4096)
+        }
+        let lines: [String] = text?.split(separator: 10).map { String(decoding: $0, as: UTF8.self) } ?? []
+        return lines.isEmpty ? nil : lines
+    }
 
     /// Looks up a name with getaddrinfo(3), as the system is configured: in /etc/hosts, at name servers.
     package static let system: LookUp = { name in

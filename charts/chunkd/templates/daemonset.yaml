@@ -18,6 +18,14 @@
 {{- $holderSecrets := ternary (.Values.retain | default dict) dict (and (not $isMirror) (not (empty $isHolder))) }}
 {{- $hubToken := $holderSecrets.hubTokenSecret | default .Values.hub.tokenSecret }}
 {{- $configuration := fromYaml (include "chunkd.configuration" .) }}
+{{- /* The stores whose names only the cluster's DNS knows, if the agent does not use that. */}}
+{{- $services := list }}
+{{- if and $is.isDefault (not $isMirror) }}
+{{- $endpoints := dig "s3" "endpoints" (get $configuration "s3.endpoints") $configuration | toString | lower }}
+{{- range regexFindAll "://[a-z0-9][a-z0-9.-]*" $endpoints -1 }}
+{{- if regexMatch "\\.svc(\\.|$)" . }}{{ $services = append $services (trimPrefix "://" .) }}{{ end }}
+{{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
@@ -62,7 +70,8 @@ spec:
       {{- if $is.hostNetwork }}
       hostNetwork: true
       # The agent may have to serve the images of the cluster's DNS, so it uses the node's resolver as containerd does.
-      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" (or $isMirror $is.isDefault) }}
+      # Beside the container `service-names`, which needs the cluster's DNS, it mounts the node's resolv.conf instead.
+      dnsPolicy: {{ ternary "Default" "ClusterFirstWithHostNet" (and (or $isMirror $is.isDefault) (not $services)) }}
       {{- end }}
       {{- with .Values.imagePullSecrets }}
       imagePullSecrets: {{- toYaml . | nindent 8 }}
@@ -228,7 +237,22 @@ spec:
             {{- if $holderSecrets.pullSecret }}
             - {name: holder-secret, mountPath: /etc/chunkd/holder, readOnly: true}
             {{- end }}
+            {{- if $services }}
+            - {name: resolver, mountPath: /etc/resolv.conf, readOnly: true}
+            - {name: services, mountPath: /run/chunkd-services, readOnly: true}
+            {{- end }}
             {{- with .Values.agent.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
+        {{- if $services }}
+        - name: service-names
+          command: [/usr/bin/chunkd, pod, service-names]
+          {{- include "chunkd.imageFields" . | nindent 10 }}
+          env:
+            - {name: NAMES, value: {{ uniq $services | join " " | quote }}}
+          securityContext: {{- include "chunkd.unprivileged" . | nindent 12 }}
+          resources: {{- toYaml .Values.gate.resources | nindent 12 }}
+          volumeMounts:
+            - {name: services, mountPath: /run/chunkd-services}
+        {{- end }}
         {{- if $is.labelsFromNode }}
         - name: labels
           command: [/usr/bin/node-labels]
@@ -254,6 +278,9 @@ spec:
             - {name: preheat, mountPath: /etc/chunkd/preheat, readOnly: true}
             - {name: labels, mountPath: /run/labels}
             - {name: api, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- if $services }}
+            - {name: resolver, mountPath: /etc/resolv.conf, readOnly: true}
+            {{- end }}
         {{- end }}
         {{- if eq $mode "spire" }}
         # Not an init container: the agent must serve reads even if this one cannot start.
@@ -291,6 +318,10 @@ spec:
         - {name: ingest, hostPath: {path: {{ printf "%s/node/ingest" .Values.gate.hostDir | quote }}}}
         {{- end }}
         - {name: host-tmp, emptyDir: {medium: Memory, sizeLimit: 16Mi}}
+        {{- end }}
+        {{- if $services }}
+        - {name: resolver, hostPath: {path: /etc/resolv.conf, type: File}}
+        - {name: services, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- end }}
         - {name: doctor, emptyDir: {medium: Memory, sizeLimit: 1Mi}}
         {{- if $fromNode }}
