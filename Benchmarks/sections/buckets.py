@@ -14,7 +14,7 @@ import rig
 from bench import Bench
 from report import Run
 from rig import synthetic
-from rig.bucket_store import PORT, Store, key
+from rig.bucket_store import PORT, SeaweedFS, key
 from rig.hub_cluster import Cluster, Node, network_namespace, prepare
 
 from sections.large_model import memory
@@ -64,7 +64,7 @@ class BucketCluster(Cluster):
             node.configure(f"indexer.caFile: {node.directory}/tls/ca.crt")
         self.start_indexer()
         with network_namespace(f"chunkd-n{self.place.number}"):
-            self.store = self.enter_context(Store(self.tools, self.directory / "store", {"reader": ["Read", "List"]}, self.host))
+            self.store = self.enter_context(SeaweedFS(self.tools, self.directory / "store", {"reader": ["Read", "List"]}, self.host))
         self.store.client.create_bucket(Bucket="models")
         self.variables = key("reader") | {"AWS_ENDPOINT_URL": self.store.endpoint, "AWS_REGION": "us-east-1"}
 

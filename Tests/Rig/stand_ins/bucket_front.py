@@ -21,6 +21,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlsplit
 
 ALGORITHM = "AWS4-HMAC-SHA256"
 Refusal = tuple[int, str, str]
+SLOW_DOWN = (503, "SlowDown", "Please reduce your request rate.")
 
 
 @dataclasses.dataclass
@@ -31,6 +32,7 @@ class Request:
     headers: dict[str, str]  # with lower-case names
     client: str
     sent: int = 0
+    is_refused: bool = False
 
     @property
     def start(self) -> int:
@@ -45,6 +47,7 @@ class Faults:
     after: Callable[[Request, dict[str, str], bytes], bytes] = lambda _request, _headers, block: block
     region: str | None = None  # the only one for which requests may be signed
     skew: float = 0  # seconds by which the store's clock is ahead
+    rate: float | None = None  # requests per second beyond which the answer is SlowDown; one second's worth may come at once
 
 
 def canonical(query: dict[str, str]) -> str:
@@ -129,7 +132,8 @@ class Handler(BaseHTTPRequestHandler):
         query = dict(parse_qsl(url.query, keep_blank_values=True))
         request = Request(self.command, unquote(url.path[1:]), query, headers, self.client_address[0])
         self.server.log.append(request)
-        if refusal := self.server.faults.before(request) or self.check(request):
+        if refusal := self.server.faults.before(request) or self.server.throttle() or self.check(request):
+            request.is_refused = True
             return self.refuse(refusal)
         store = http.client.HTTPConnection(self.server.store, timeout=60)
         try:
@@ -170,6 +174,8 @@ class BucketFront(ThreadingHTTPServer):
             self.socket = context.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.store, self.role_key = store, role_key
         self.counter = itertools.count()
+        # The time until which the accepted requests have used up the rate.
+        self.lock, self.used_until = threading.Lock(), 0.0
         self.reset()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
@@ -179,6 +185,15 @@ class BucketFront(ThreadingHTTPServer):
         # Whether each temporary key is still valid.
         self.sessions: dict[str, bool] = {}
         self.trusts: Callable[[str, str], bool] = lambda _role, _token: False
+
+    def throttle(self) -> Refusal | None:
+        if rate := self.faults.rate:
+            with self.lock:
+                now = time.monotonic()
+                if self.used_until > now + 1:
+                    return SLOW_DOWN
+                self.used_until = max(self.used_until, now) + 1 / rate
+        return None
 
     def expire_sessions(self) -> None:
         self.sessions = dict.fromkeys(self.sessions, False)

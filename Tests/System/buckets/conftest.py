@@ -8,12 +8,13 @@ from rig.hub_cluster import prepare
 from .scene import Scene
 
 
-def has_indexer(item):
-    return item.path.stem == "test_cluster"
+def setup_of(item):
+    """Whether the test has an indexer, and whether its store is MinIO."""
+    return item.path.stem in ("test_cluster", "test_minio"), item.path.stem == "test_minio"
 
 
 def pytest_collection_modifyitems(items):
-    harness.arrange(items, __package__, ["mounts", "versions", "access", "histories", "cluster"], has_indexer)
+    harness.arrange(items, __package__, ["mounts", "versions", "access", "histories", "cluster", "minio"], setup_of)
 
 
 @pytest.fixture(scope="package")
@@ -35,8 +36,8 @@ def show_logs(scene):
 
 @pytest.fixture
 def scene(request, shared, tools, name):
-    kind = has_indexer(request.node)
-    with shared.use(request, lambda: Scene(tools, kind), kind) as found, harness.on_failure(request, lambda: show_logs(found)):
+    kind = setup_of(request.node)
+    with shared.use(request, lambda: Scene(tools, *kind), kind) as found, harness.on_failure(request, lambda: show_logs(found)):
         found.begin(name)
         yield found
         leaking = [log for log in found.logs() if re.search(f"{SECRET}|Signature=\\w", log.read_text(errors="replace"))]

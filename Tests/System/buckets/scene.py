@@ -1,4 +1,4 @@
-"""Three nodes, SeaweedFS, and the proxy through which the nodes reach it."""
+"""Three nodes, SeaweedFS or MinIO, and the proxy through which the nodes reach it."""
 
 import contextlib
 import os
@@ -8,7 +8,7 @@ import threading
 
 import rig
 from models.support import MIB, post
-from rig.bucket_store import PORT, SECRET, Store, key
+from rig.bucket_store import PORT, SECRET, MinIO, SeaweedFS, key
 from rig.hub_cluster import HOST, Cluster
 from rig.stand_ins.bucket_front import BucketFront
 
@@ -24,14 +24,16 @@ ROLE, TOKEN = "arn:aws:iam::111122223333:role/models", f"{SECRET}IdentityToken"
 
 
 class Scene(Cluster):
-    def __init__(self, tools, has_indexer):
-        super().__init__(3, f"log.level: debug\ns3.endpoints: [{ENDPOINT!r}]")
+    def __init__(self, tools, has_indexer, is_minio=False):
+        """With MinIO there is a fourth node."""
+        super().__init__(4 if is_minio else 3, f"log.level: debug\ns3.endpoints: [{ENDPOINT!r}]")
+        self.store = MinIO(tools, self.directory / "store") if is_minio else SeaweedFS(tools, self.directory / "store", USERS)
         self.tools, self.has_indexer, self.node = tools, has_indexer, self.nodes[0]
 
     def __enter__(self):
         super().__enter__()
         try:
-            self.store = self.enter_context(Store(self.tools, self.directory / "store", USERS))
+            self.enter_context(self.store)
             self.front = self.enter_context(contextlib.closing(BucketFront((HOST, FRONT_PORT), f"{HOST}:{PORT}", tuple(READER.values()))))
             for bucket in BUCKETS:
                 self.store.client.create_bucket(Bucket=bucket)
