@@ -9,6 +9,7 @@ import ImageState
 import Integrity
 import LayerPulls
 import LazyIndex
+import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
@@ -23,7 +24,8 @@ package final class Prover: Sendable {
         /// A response to HEAD, or else the first byte. It shows only that these credentials may download.
         case grant(Descriptor, to: RegistryClient)
         /// The middle of each quarter of a model's file. Wrong bytes are no error, but give a key that matches no other.
-        case samples(FileList.File)
+        /// `hasBegun` is shared by the files of one pull: see `RegistryClient.waiting(once:_:)`.
+        case samples(FileList.File, hasBegun: Monitor<Bool> = Monitor(false))
         /// The middle chunk, which must match the blob's chunk index.
         case chunk(BlobParts)
         /// All of a layer, which must match its diff ID and have at most `limit` bytes when it is decompressed.
@@ -61,7 +63,7 @@ package final class Prover: Sendable {
         let registry: RegistryClient = node.acting(for: manifest?.request.requester)
         switch strength {
         case .grant(let blob, let client): try await Self.ask(client, for: blob, at: origin)
-        case .samples(let file): return try await Self.sample(file, at: origin, registry)
+        case .samples(let file, let hasBegun): return try await Self.sample(file, at: origin, registry, hasBegun)
         case .chunk(let blob):
             let claim: Claim = Claim(repository: origin.name, blob: blob.key)
             if proven.withLock({ $0.contains(claim) }) { break }
@@ -100,13 +102,15 @@ package final class Prover: Sendable {
         }
     }
 
-    private static func sample(_ file: FileList.File, at origin: Reference, _ registry: RegistryClient) async throws
-        -> [UInt8]
-    {
+    private static func sample(
+        _ file: FileList.File, at origin: Reference, _ registry: RegistryClient, _ hasBegun: Monitor<Bool>
+    ) async throws -> [UInt8] {
         let blob = Descriptor(mediaType: "", digest: file.digest, size: file.size)
         let parts: [[UInt8]] = try await samples(ofSize: file.size).concurrentMap { range in
             if let data = file.data { return data }
-            return try await registry.blob(blob, range: range, of: origin, bypassingCaches: false)
+            return try await RegistryClient.waiting(once: hasBegun) { () throws(RegistryError) in
+                try await registry.blob(blob, range: range, of: origin, bypassingCaches: false)
+            }
         }
         return Array(parts.joined())
     }

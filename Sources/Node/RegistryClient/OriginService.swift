@@ -18,12 +18,20 @@ package protocol OriginService: Sendable {
     /// Frees the disk space of copies that can be downloaded again. False if there are none.
     func dropTemporaryCopies() -> Bool
     var pendingDownloads: [PendingDownload] { get }
+    /// Throws unless the origin still has the blob, as far as it can tell without sending all of it.
+    func check(_ blob: Descriptor, in reference: Reference, _ client: RegistryClient) async throws(RegistryError)
 }
 
 extension OriginService {
     package var rateLimitTime: Duration { .zero }
     package func dropTemporaryCopies() -> Bool { false }
     package var pendingDownloads: [PendingDownload] { [] }
+
+    package func check(_ blob: Descriptor, in reference: Reference, _ client: RegistryClient)
+        async throws(RegistryError)
+    {
+        try await client.proveAccess(to: blob, of: reference)
+    }
 }
 
 package enum OriginDelay: Sendable {
@@ -60,6 +68,12 @@ package struct RangeRequest: Sendable {
 }
 
 extension RegistryClient {
+    /// Stores the files of a manifest, which has a part of a model, and shares them with peers.
+    package typealias FileIntake = @Sendable (FetchedManifest) async throws -> Void
+
+    /// An origin that must read a model to produce its manifest passes the finished files to this, one call at a time.
+    @TaskLocal package static var fileIntake: FileIntake?
+
     func origin(_ reference: Reference) -> any OriginService {
         switch reference.originKind {
         case .registry: RegistryOrigin()
@@ -74,6 +88,10 @@ extension RegistryClient {
     package func use(buckets origin: any OriginService) { buckets.withLock { $0 = origin } }
 
     package func delay(of reference: Reference) -> OriginDelay? { origin(reference).delay(of: reference, self) }
+
+    package func check(_ blob: Descriptor, in reference: Reference) async throws(RegistryError) {
+        try await origin(reference).check(blob, in: reference, self)
+    }
 
     /// Restores missing records of a model from its stored manifest.
     package func restoreRecords(from manifest: [UInt8], of reference: Reference) async {

@@ -59,6 +59,7 @@ class Options:
     limits_anonymous: bool = False  # every address has used up its anonymous requests
     reject_api: int = 0  # this many further requests get a 429 that lasts one second
     reject_resolve: int = 0
+    failing: Sequence[int] = ()  # the numbers of the requests, counted in the log, that get a 503
     outage_from: int | None = None  # the CDN answers 503 for ranges that start at this offset or later
     corrupt: Sequence[str] = ()  # paths of files whose middle byte is served inverted
     stall_after: int | None = None  # the CDN sends about this many further bytes, then waits until this is None again
@@ -241,8 +242,11 @@ class Handler(BaseHTTPRequestHandler):
     def begin(self, kind: str) -> None:
         # Logged before the response, so that a client that has its answer always finds its request.
         self.record["kind"] = kind
+        number = len(self.hub.log)
         self.hub.log.append(self.record)
         time.sleep(self.hub.options.latency)
+        if number in self.hub.options.failing:
+            raise Refusal(503, "Slow down")
         if self.command not in ("GET", "HEAD") and "/paths-info/" not in self.url.path:
             raise Refusal(405, "Method not allowed")
 

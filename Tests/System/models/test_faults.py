@@ -6,7 +6,8 @@ import pytest
 import rig
 from rig.hub_cluster import TIMEOUT
 
-from .support import DEBUG_LOG, MIB, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree
+from .support import (
+    DEBUG_LOG, MIB, TOKEN, WEIGHTS, Testbed, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, read_tree)
 
 
 @pytest.mark.settings(DEBUG_LOG)
@@ -41,6 +42,19 @@ def test_outage_in_download(bed: Testbed) -> None:
         expect_equal((mount.wait(TIMEOUT), prefetch.wait(TIMEOUT), warnings()), (0, 0, 2))
     expect_files(target, files)
     assert "retrying a download" in (bed.node.directory / "agent.log").read_text()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("kind", ["small", "large"])
+def test_failures_among_many_files(bed: Testbed, kind: str) -> None:
+    """more failures than the retries allow discard neither the small files nor the proofs of access that a mount has so far"""
+    files = ({f"{number}.json": bed.generator.randbytes(100) for number in range(150)} if kind == "small"
+             else {f"{number}.bin": bed.generator.randbytes(20_000) for number in range(40)})
+    bed.publish(files, "gated")
+    bed.hub.log.clear()
+    bed.hub.options.failing = range(50, 150, 2)
+    expect_files(bed.node.mount(bed.reference, HF_TOKEN=TOKEN), files)
+    assert len(bed.requests(status=503)) > 40
 
 
 def test_outage_before_download(bed: Testbed) -> None:

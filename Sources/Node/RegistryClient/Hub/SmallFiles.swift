@@ -1,6 +1,7 @@
 import ChunkCore
 import Concurrency
 import Integrity
+import LinuxSystem
 import OCISpec
 import Synchronization
 
@@ -147,8 +148,12 @@ extension RegistryClient {
         if let shared = await peers?.fetch(bundle) {
             contents = shared
         } else {
+            let hasBegun = Monitor(false)
             contents = try await files.concurrentMap(width: Self.smallFileWidth) { file throws(RegistryError) in
-                try await self.download(file, at: commit, access)
+                guard access.waitsForRateLimit else { return try await self.download(file, at: commit, access) }
+                return try await Self.waiting(once: hasBegun) { () throws(RegistryError) in
+                    try await self.download(file, at: commit, access)
+                }
             }
         }
         bundle.store(contents)

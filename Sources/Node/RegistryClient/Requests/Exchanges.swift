@@ -432,7 +432,8 @@ extension RegistryClient {
             }
         note(call, origin, label, result.bytesReceived, elapsed)
         // A 5xx counts against the repository only: behind a proxy one repository may fail while all others work.
-        let isGood = status < 500
+        // S3 throttles with 503, and an open circuit would also stop the requests that it accepts.
+        let isGood = status < 500 || status == 503 && call.other != nil
         for repository in Set([nil, call.repository]) where isGood || repository != call.repository {
             if withHealth(origin, repository, { $0.succeeded() }) {
                 observer(.circuit(host: origin.authority, isOpen: false))

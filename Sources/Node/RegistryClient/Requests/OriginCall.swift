@@ -50,12 +50,18 @@ package struct RangeTarget: Sendable {
 }
 
 extension RegistryClient {
+    /// How long a document waits for a host that answers with 429 or 5xx. A caller with more to lose waits longer itself.
+    private static let documentWait: Duration = .seconds(20)
+
     /// Performs a call with its retries, and collects a response of up to `limit` bytes.
     package func document(_ call: OriginCall, limit: Int) async throws(RegistryError) -> TransferResult {
         let operation: RegistryEvent.Operation = call.body == nil ? .manifest : .token
-        return try await document(
-            call.call(operation), attempts: configuration.retry.maxAttempts, limit: limit, expected: [200, 206]
-        ).result
+        let mayPass = { (error: RegistryError) in error.isOutage && error.code != .unreachable }
+        return try await Self.waiting(through: mayPass, atMost: Self.documentWait) { () throws(RegistryError) in
+            try await document(
+                call.call(operation), attempts: configuration.retry.maxAttempts, limit: limit, expected: [200, 206]
+            ).result
+        }
     }
 
     /// Reads the rest of a range, with retries.
