@@ -45,22 +45,50 @@ struct ObjectIndexerTests {
             check(ResponseHead(status: 206, headers: [("ETag", "e"), ("Last-Modified", "Tuesday")]))?.fault == .changed)
     }
 
-    @Test func oneNodeAtATimeDownloadsANewModelItself() async throws {
+    private func withIndexer(
+        _ body: (_ ask: (String, ObjectProtocol.Query) async throws -> ObjectProtocol.Answer) async throws -> Void
+    ) async throws {
         let client = RegistryClient(configuration: RegistryConfiguration())
         let dependencies = ObjectIndexer.Dependencies(
             work: try WorkQueue("test", threads: 1), find: { $0.map { _ in nil } }, store: { _ in }, report: { _, _ in }
         )
         let indexer = ObjectIndexer(allowed: allowed, client: client, dependencies)
-        func ask(_ node: String, offers: Bool) async throws -> ObjectProtocol.Answer.Downloader {
-            let query = ObjectProtocol.Query(listing: SHA256.hash([]), offersDownload: offers, objects: [object().id])
+        try await body { node, query in
             let answer = await indexer.respond(to: try #require(NodeName(node)), body: try OCIJSON.encode(query))
-            return try OCIJSON.decode(ObjectProtocol.Answer.self, from: try #require(answer)).downloader
+            return try OCIJSON.decode(ObjectProtocol.Answer.self, from: try #require(answer))
         }
-        #expect(try await ask("first", offers: true) == .you)
-        #expect(try await ask("second", offers: true) == .other)
-        #expect(try await ask("first", offers: false) == .none)
-        #expect(try await ask("second", offers: true) == .you)
         await client.shutDown()
+    }
+
+    private func query(offers: Bool = false) -> ObjectProtocol.Query {
+        ObjectProtocol.Query(listing: SHA256.hash([]), offersDownload: offers, objects: [object().id])
+    }
+
+    @Test func oneNodeAtATimeDownloadsANewModelItself() async throws {
+        try await withIndexer { ask async throws in
+            #expect(try await ask("first", query(offers: true)).downloader == .you)
+            #expect(try await ask("second", query(offers: true)).downloader == .other)
+            #expect(try await ask("first", query(offers: false)).downloader == .none)
+            #expect(try await ask("second", query(offers: true)).downloader == .you)
+        }
+    }
+
+    @Test func waitingNodesLearnWhatTheDownloaderCanSend() async throws {
+        try await withIndexer { ask async throws in
+            _ = try await ask("first", .init(listing: query().listing, isDownloading: true, shared: [object().id]))
+            #expect(try await ask("second", query()).shared == [object().id])
+        }
+    }
+
+    @Test func oneNodeSendsTheOrdersUntilOneFails() async throws {
+        try await withIndexer { ask async throws in
+            #expect(try await ask("first", query()).objects == [.init()])
+            #expect(try await ask("second", query()).objects == [.init(done: 0)])
+            var invalid = query()
+            invalid.orders = [.init(object: object(), signature: ["acl": ""], checksum: nil)]
+            #expect(try await ask("first", invalid).objects.first?.failure != nil)
+            #expect(try await ask("second", query()).objects == [.init()])
+        }
     }
 
     /// Any member may be at the indexer's address.

@@ -50,28 +50,72 @@ package final class BucketOrigin: OriginService {
         return object.size
     }
 
+    /// The caller verifies the bytes, so any object at a known key is worth reading, whatever its version.
     package func read(_ request: RangeRequest, _ client: RegistryClient) async throws(RegistryError) -> RangeResult {
-        let known: [BucketObject] = await objects(with: request.blob, in: request.reference)
-        let result: RangeResult? = try await sessions.reading(request.reference, client) {
-            session throws(RegistryError) in
-            let objects: [BucketObject] = known.filter { $0.endpoint ?? "\(session.endpoint)" == "\(session.endpoint)" }
+        try await reading(request.blob, in: request.reference, client) { objects, session throws(RegistryError) in
             for copy in objects.compactMap({ digests.downloads.copy(of: $0.id, for: session) }) {
                 if request.bypassesCaches { copy.drop() }
                 if await copy.serve(request.target) {
                     return RangeResult(host: session.endpoint.settingsKey, exchanges: 0, isRangeIgnored: false)
                 }
             }
-            // Several keys or versions may have had this content.
-            for object in objects.dropLast() {
+            // Asking for a version helps only if that can select other bytes than the first key's current ones.
+            let versions = objects.filter { $0.version != nil && (objects.count > 1 || $0.version?.id != nil) }
+            var keys: Set<String> = []
+            let current = objects.filter { keys.insert($0.key).inserted }.map {
+                BucketObject(endpoint: $0.endpoint, region: $0.region, bucket: $0.bucket, key: $0.key, size: $0.size)
+            }
+            return try await Self.first(of: versions + current) { object throws(RegistryError) in
                 do throws(RegistryError) { return try await session.read(object, into: request.target) } catch {
-                    guard error.fault == .changed else { throw error }
+                    throw error.code == .sizeMismatch || error.status == 416 ? .changed(object.name) : error
                 }
             }
-            guard let last: BucketObject = objects.last else { return nil }
-            return try await session.read(last, into: request.target)
         }
-        guard let result else { throw Self.unknown(request.blob, request.reference) }
-        return result
+    }
+
+    /// An object counts as unchanged if its recorded version is readable, or it still has that ETag.
+    package func check(_ blob: Descriptor, in reference: Reference, _ client: RegistryClient)
+        async throws(RegistryError)
+    {
+        guard blob.size > 0 else { return }
+        try await reading(blob.digest, in: reference, client) { objects, session throws(RegistryError) in
+            try await Self.first(of: objects) { object throws(RegistryError) in
+                let target = RangeTarget(0..<1, ofSize: object.size, isBulk: false) { _ in }
+                do throws(RegistryError) { _ = try await session.read(object, into: target) } catch {
+                    guard error.fault == .changed, let head = try? await session.headers(of: object),
+                        ObjectVersion(head)?.eTag == object.version?.eTag
+                    else { throw error }
+                }
+            }
+        }
+    }
+
+    /// Runs `body` with each session that may read a blob, and the objects that have had it at that session's store.
+    private func reading<Value>(
+        _ blob: Digest, in reference: Reference, _ client: RegistryClient,
+        _ body: ([BucketObject], BucketSession) async throws(RegistryError) -> Value?
+    ) async throws(RegistryError) -> Value {
+        let known = await objects(with: blob, in: reference)
+        let value = try await sessions.reading(reference, client) { session throws(RegistryError) in
+            try await body(known.filter { $0.endpoint ?? "\(session.endpoint)" == "\(session.endpoint)" }, session)
+        }
+        guard let value else { throw Self.unknown(blob, reference) }
+        return value
+    }
+
+    /// The result for the first object that has not changed; nil if there are no objects.
+    private static func first<Value>(
+        of objects: [BucketObject], _ body: (BucketObject) async throws(RegistryError) -> Value
+    ) async throws(RegistryError) -> Value? {
+        var change: RegistryError?
+        for object in objects {
+            do throws(RegistryError) { return try await body(object) } catch {
+                guard error.fault == .changed else { throw error }
+                change = change ?? error
+            }
+        }
+        if let change { throw change }
+        return nil
     }
 
     /// The latest first.
@@ -84,7 +128,7 @@ package final class BucketOrigin: OriginService {
         RegistryError(.notFound, "no known object of \(reference.name) has the digest \(digest)")
     }
 
-    /// A restored record names no version. If the object has changed, its chunks fail verification.
+    /// A restored record names no version.
     package func restoreRecords(from list: FileList, of reference: Reference, _ client: RegistryClient) async {
         guard let name = BucketName(reference), let place: String = list.annotations[BucketResolver.folderAnnotation],
             place.utf8.starts(with: "\(name.bucket)/".utf8)

@@ -32,6 +32,15 @@ struct BucketResolver: Sendable {
 
     private func resolve() async throws(RegistryError) -> FetchedManifest {
         let (folder, all): (String, [ObjectListing.Entry]) = try await listing()
+        // The store answers, so a caller's preference for its last known version no longer applies.
+        do {
+            return try await RegistryClient.$retriesEnd.withValue(nil) { try await manifest(of: all, in: folder) }
+        } catch { throw RegistryError(caught: error) }
+    }
+
+    private func manifest(of all: [ObjectListing.Entry], in folder: String) async throws(RegistryError)
+        -> FetchedManifest
+    {
         let paths: [String] = all.map { String(decoding: $0.key.utf8.dropFirst(folder.utf8.count), as: UTF8.self) }
         try RegistryError.wrapping(reference) { () throws(OCISpecError) in try reference.selection.check(paths) }
         let selected: [(path: String, entry: ObjectListing.Entry)] = zip(paths, all)
@@ -44,7 +53,9 @@ struct BucketResolver: Sendable {
         _ = try list(placeholders, annotations: [:])
         let samples: [(BucketObject, [UInt8])] = try await selected.concurrentMap(width: 16) {
             file throws(RegistryError) in
-            try await session.sample(file.entry, count: Self.sampleSize)
+            try await RegistryClient.waiting(through: \.isOutage) { () throws(RegistryError) in
+                try await session.sample(file.entry, count: Self.sampleSize)
+            }
         }
         await sessions.keep(session)
         var small: [Digest: Digest] = [:]

@@ -38,6 +38,42 @@ class Request:
     def start(self) -> int:
         return int(match[1]) if (match := re.match(r"bytes=(\d+)", self.headers.get("range", ""))) else 0
 
+    @property
+    def length(self) -> int:
+        """That of the requested range; 0 without one."""
+        return int(match[1]) + 1 - self.start if (match := re.match(r"bytes=\d+-(\d+)", self.headers.get("range", ""))) else 0
+
+
+# The first request of each step in a mount of a new model, whose objects have 17 to 63 MiB.
+MOMENTS: dict[str, Callable[[Request], bool]] = {
+    "listing": lambda request: "list-type" in request.query,
+    "samples": lambda request: request.length == 4096,
+    "checksums": lambda request: "partNumber" in request.query,
+    "download": lambda request: request.length > 4096 and request.start > 0 and "X-Amz-Signature" not in request.query,
+    "indexer": lambda request: "X-Amz-Signature" in request.query,
+    # A file's key is derived from the middle of each quarter, while a sample is from the middle of the object.
+    "proofs": lambda request: request.length == 4096 and request.start < 8 << 20,
+}
+
+
+@dataclasses.dataclass
+class Outage:
+    """For `Faults.before`. It refuses all requests for some seconds, from the first one that `begins` accepts."""
+
+    begins: Callable[[Request], bool]
+    seconds: float
+    refusal: Refusal = SLOW_DOWN
+    end: float | None = None
+    refused: int = 0
+
+    def __call__(self, request: Request) -> Refusal | None:
+        if self.end is None and self.begins(request):
+            self.end = time.monotonic() + self.seconds
+        if self.end is None or time.monotonic() > self.end:
+            return None
+        self.refused += 1
+        return self.refusal
+
 
 @dataclasses.dataclass
 class Faults:

@@ -1,1 +1,1 @@
-"""Models in buckets, with SeaweedFS as the store. The first run installs it: see `Tests/System/models/prepare`."""
+"""Models in buckets, with SeaweedFS and MinIO as stores. The first run installs them: see `Tests/System/models/prepare`."""

@@ -18,8 +18,10 @@ def pytest_collection_modifyitems(items):
 
 
 @pytest.fixture(scope="package")
-def tools():
-    return prepare("store", "model", "loaders")
+def tools(request):
+    if any(item.name == "test_transformers" for item in request.session.items):
+        prepare("model", "loaders")
+    return prepare("store")
 
 
 @pytest.fixture(scope="package")

@@ -21,11 +21,6 @@ def awaiting_digest(scene):
               lambda: any("object read" in line and f"{scene.reference}/model." in line for line in log.read_text().splitlines()))
 
 
-def is_large(request):
-    first, _, last = request.headers.get("range", "bytes=0-0").removeprefix("bytes=").partition("-")
-    return int(last) - int(first) > 4096
-
-
 def test_nodes_in_turn(scene):
     """With `indexer.address` and no choice of a store, the bucket serves the first node and the indexer, and no other node."""
     files = scene.put(scene.model(40))
@@ -67,7 +62,7 @@ def test_overwritten_under_a_lazy_mount(scene):
     first.clear()
     pending = [True]
     # Only samples get through, until the object has changed.
-    scene.front.faults.before = lambda request: (503, "SlowDown", "") if pending and is_large(request) else None
+    scene.front.faults.before = lambda request: (503, "SlowDown", "") if pending and request.length > 4096 else None
     mounted = second.mount(scene.reference, **READER)
     scene.put({"model.safetensors": scene.random.randbytes(len(files["model.safetensors"]))})
     pending.clear()

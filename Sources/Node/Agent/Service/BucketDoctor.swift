@@ -27,7 +27,8 @@ struct BucketDoctor {
             }
             return [DoctorCheck(name: "buckets", status: .ok, found: "the objects of incomplete models are readable")]
         } catch {
-            let advice: String = "reads of data that no peer has will fail: restore access, or mount the model again"
+            let advice: String =
+                "reads of data that no peer has may fail: restore the object or access, or mount the model again"
             return [DoctorCheck(name: "buckets", status: .warn, found: "\(error)", advice: advice)]
         }
     }
@@ -37,7 +38,7 @@ struct BucketDoctor {
         let largest: [Descriptor] = Array(manifest.document.layers.sorted { $0.size > $1.size }.prefix(maxFiles))
         try await RegistryClient.$retriesEnd.withValue(.now) {
             _ = try await largest.concurrentMap(width: 8) {
-                try await images.dependencies.registry.proveAccess(to: $0, of: manifest.reference)
+                try await images.dependencies.registry.check($0, in: manifest.reference)
             }
         }
     }

@@ -37,7 +37,7 @@ final class Mounter: Sendable {
             try await images.sync.waitUntilReadyToPull()
             let requester: Requester? = await self.requester(of: request)
             return try await open(request.reference, progress) {
-                try await images.resolver.resolve(request.reference, for: requester)
+                try await images.opener.resolve(toMount: request.reference, for: requester)
             } prepare: { manifest in
                 guard let pinned = request.pinnedDigest, pinned != manifest.digest else { return manifest }
                 throw ControlError(
@@ -54,7 +54,7 @@ final class Mounter: Sendable {
             try await images.sync.waitUntilReadyToPull()
             return try await open(request.reference, progress) {
                 try await volumeLookups.run(request) { [images] in
-                    try await images.resolver.resolve(request.reference, for: requester)
+                    try await images.opener.resolve(toMount: request.reference, for: requester)
                 }
             } prepare: { manifest in
                 try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in

@@ -1,4 +1,5 @@
 import ChunkCore
+import Concurrency
 import Integrity
 import LinuxSystem
 import OCISpec
@@ -21,6 +22,8 @@ package struct ObjectIndexerLink: Sendable {
 }
 
 /// Gets the digests of one model's objects from the indexer: docs/internals/formats/buckets.md, "The indexer".
+///
+/// A `RegistryError` is the store's, and says nothing about the indexer. Any other error means that it is unusable.
 struct IndexerInquiry: Sendable {
     struct Failure: Error, CustomStringConvertible {
         let description: String
@@ -28,9 +31,13 @@ struct IndexerInquiry: Sendable {
 
     /// Time without progress after which the node no longer waits for the indexer.
     private static let stallTime: Duration = .seconds(120)
+    /// Time between two checks of the store while there is no progress.
+    private static let probeInterval: Duration = .seconds(10)
+    /// Time for which an indexer that has answered before may be unreachable, as during its restart.
+    private static let absenceTime: Duration = .seconds(30)
     /// Time for which a presigned URL is valid. The indexer continues a longer download with the next order.
     private static let signatureSeconds: Int = 3600
-    /// Orders for one object that may fail without any progress.
+    /// Orders for one object that may fail without any progress, although the store answers this node.
     private static let maxFailures: Int = 3
 
     let link: ObjectIndexerLink
@@ -39,20 +46,28 @@ struct IndexerInquiry: Sendable {
     /// The digests so far, by object id.
     private(set) var digests: [Digest: Digest] = [:]
     private var checksums: [Digest: StoredChecksum?] = [:]
+    /// The objects whose order has failed, perhaps because the sizes of their parts were assumed.
+    private var suspects: Set<Digest> = []
     private var downloader: ObjectProtocol.Answer.Downloader = .none
+    /// The objects that the downloading node can send.
+    private var shared: Set<Digest> = []
+    private var hasAnswered: Bool = false
 
     init(_ link: ObjectIndexerLink, session: BucketSession, listing: Digest) {
         (self.link, self.session, self.listing) = (link, session, listing)
     }
 
     /// Returns when all digests are known, or when this node is the one to download the rest.
-    /// - Parameter progress: gets the bytes whose digests are known or being computed.
-    mutating func ask(for objects: [BucketObject], offersDownload: Bool, progress: (UInt64) -> Void) async throws {
+    /// - Parameter progress: gets the bytes whose digests are known or being computed, and `available`.
+    mutating func ask(
+        for objects: [BucketObject], offersDownload: Bool, progress: (UInt64, [Digest: Digest]) -> Void
+    ) async throws {
         let authorities: AttestationAuthorities = await link.authorities()
         guard authorities.count > 0 else { throw Failure(description: "this node trusts no indexer") }
         var pending: [(id: Digest, object: BucketObject)] = objects.map { ($0.id, $0) }
         var (most, finished, failures): (UInt64, UInt64, Int) = (0, 0, 0)
         var lastProgress: ContinuousClock.Instant = .now
+        var lastProbe = lastProgress
         var query = ObjectProtocol.Query(listing: listing, offersDownload: offersDownload)
         while !pending.isEmpty {
             let asked: [(id: Digest, object: BucketObject)] = Array(pending.prefix(ObjectProtocol.maxObjects))
@@ -66,56 +81,117 @@ struct IndexerInquiry: Sendable {
             pending.removeAll { digests[$0.id] != nil }
             if downloader == .you { return }
             let done: UInt64 = zip(asked, states).reduce(finished) { $0 + min($1.1.done ?? 0, $1.0.object.size) }
-            progress(done)
+            progress(done, available)
             if done > most { (most, lastProgress, failures) = (done, .now, 0) }
-            if let failure: String = states.compactMap(\.failure).first {
-                failures += 1
-                guard failures < Self.maxFailures else { throw Failure(description: TerminalText.escaped(failure)) }
+            let failed = zip(asked, states).compactMap { entry, state in state.failure.map { (entry, text: $0) } }
+            if !failed.isEmpty || .now > max(lastProgress, lastProbe) + Self.probeInterval, let next = pending.first {
+                if try await waitForStore(next.object) {
+                    (lastProgress, failures) = (.now, 0)
+                } else if let failure = failed.first {
+                    failures += 1
+                    guard failures < Self.maxFailures else {
+                        throw Failure(description: TerminalText.escaped(failure.text))
+                    }
+                    for (entry, _) in failed where suspects.insert(entry.id).inserted { checksums[entry.id] = nil }
+                }
+                lastProbe = .now
             }
             guard .now < lastProgress + Self.stallTime else { throw Failure(description: "it makes no progress") }
             let wanted: [BucketObject] = zip(asked, states).filter { $1.attestation == nil && $1.done == nil }
                 .map(\.0.object)
             let wasOrdered: Bool = !query.orders.isEmpty
             query.orders = try await orders(for: wanted)
-            if pending.isEmpty || !wasOrdered && !query.orders.isEmpty && failures == 0 { continue }
+            if pending.isEmpty || !wasOrdered && !query.orders.isEmpty && failed.isEmpty { continue }
             let left: UInt64 = asked.filter { digests[$0.id] == nil }.map(\.object.size).min() ?? 0
-            try await Task.sleep(for: .milliseconds(left < 8 << 20 && failures == 0 ? 50 : 500))
+            try await Task.sleep(for: .milliseconds(left < 8 << 20 && failed.isEmpty ? 50 : 500))
         }
     }
+
+    /// The known digests of the objects that another node can send, by object id.
+    private var available: [Digest: Digest] { digests.filter { shared.contains($0.key) } }
 
     /// Waits while another node is still downloading the model, so that it can be the source of this node's data.
-    mutating func waitForDownloader(atMost limit: Duration) async throws {
-        let end: ContinuousClock.Instant = .now + limit
-        while downloader == .other, .now < end {
+    /// - Parameter limit: it begins again after an outage of the store.
+    mutating func waitForDownloader(
+        of objects: [BucketObject], atMost limit: Duration, progress: ([Digest: Digest]) -> Void
+    ) async throws {
+        var end = ContinuousClock.now + limit
+        var nextProbe = ContinuousClock.now + Self.probeInterval
+        while downloader == .other, .now < end, let next = objects.first(where: { !shared.contains($0.id) }) {
             try await Task.sleep(for: .milliseconds(500))
             _ = try await send(ObjectProtocol.Query(listing: listing))
+            progress(available)
+            guard .now > nextProbe else { continue }
+            if try await waitForStore(next) { end = .now + limit }
+            nextProbe = .now + Self.probeInterval
         }
     }
 
-    /// Says that this node is downloading the model, for as long as `condition` holds.
-    mutating func claim(while condition: () -> Bool) async throws {
+    /// Says that this node is downloading the model, and what it can send, for as long as `condition` holds.
+    mutating func claim(sharing shared: () -> [Digest], while condition: () -> Bool) async throws {
         var next: ContinuousClock.Instant = .now
-        while condition() {
-            if .now >= next {
+        var query = ObjectProtocol.Query(listing: listing, isDownloading: true, shared: [])
+        while true {
+            let (goesOn, objects) = (condition(), Array(shared().prefix(ObjectProtocol.maxObjects)))
+            if goesOn && .now >= next || objects != query.shared {
+                query.shared = objects
                 // The next attempt may reach an indexer that has restarted.
-                _ = try? await send(ObjectProtocol.Query(listing: listing, isDownloading: true))
+                _ = try? await send(query)
                 next = .now + ObjectProtocol.claimTime / 4
             }
+            guard goesOn else { return }
             try await Task.sleep(for: .milliseconds(200))
         }
     }
 
-    private mutating func orders(for objects: [BucketObject]) async throws -> [ObjectProtocol.Order] {
-        var orders: [ObjectProtocol.Order] = []
-        for object in objects.prefix(ObjectProtocol.maxOrders) {
-            if checksums[object.id] == nil { checksums[object.id] = .some(try await .of(object, session)) }
-            let signature: [String: String] = try await session.signature(for: object, seconds: Self.signatureSeconds)
-            orders.append(.init(object: object, signature: signature, checksum: checksums[object.id] ?? nil))
+    /// Reads one byte. Returns whether the store was unavailable, once it is no longer.
+    private func waitForStore(_ object: BucketObject) async throws -> Bool {
+        func probe() async throws(RegistryError) {
+            let target = RangeTarget(0..<1, ofSize: object.size, isBulk: false) { _ in }
+            // A refusal is an answer too. Whoever reads the object reports it.
+            do throws(RegistryError) { _ = try await session.read(object, into: target) } catch {
+                if error.isOutage || error.code == .cancelled { throw error }
+            }
         }
+        if (try? await RegistryClient.$retriesEnd.withValue(.now) { try await probe() }) != nil { return false }
+        try await RegistryClient.waiting(through: \.isOutage, probe)
+        return true
+    }
+
+    private mutating func orders(for objects: [BucketObject]) async throws -> [ObjectProtocol.Order] {
+        let orders = try await objects.prefix(ObjectProtocol.maxOrders).concurrentMap {
+            [session, checksums, suspects] object throws(RegistryError) -> ObjectProtocol.Order in
+            let checksum: StoredChecksum? =
+                if let known = checksums[object.id] {
+                    known
+                } else {
+                    try await .of(object, session, isExact: suspects.contains(object.id))
+                }
+            let signature = try await RegistryClient.waiting(through: \.isOutage) { () throws(RegistryError) in
+                try await session.signature(for: object, seconds: Self.signatureSeconds)
+            }
+            return ObjectProtocol.Order(object: object, signature: signature, checksum: checksum)
+        }
+        for order in orders { checksums[order.object.id] = .some(order.checksum) }
         return orders
     }
 
     private mutating func send(_ query: ObjectProtocol.Query) async throws -> [ObjectProtocol.State] {
+        let end = ContinuousClock.now + (hasAnswered ? Self.absenceTime : .zero)
+        while true {
+            do {
+                let answer = try await exchange(query)
+                (downloader, hasAnswered) = (answer.downloader, true)
+                shared = Set(answer.shared ?? [])
+                return answer.objects
+            } catch {
+                guard .now < end else { throw Failure(description: "\(error)") }
+                try await Task.sleep(for: .seconds(1))
+            }
+        }
+    }
+
+    private func exchange(_ query: ObjectProtocol.Query) async throws -> ObjectProtocol.Answer {
         let response = try await link.post(
             ObjectProtocol.path, try OCIJSON.encode(query), ObjectProtocol.maxAnswerBytes)
         guard response.status == 200 else {
@@ -125,8 +201,7 @@ struct IndexerInquiry: Sendable {
         guard answer.objects.count == query.objects.count else {
             throw Failure(description: "its answer is incomplete")
         }
-        downloader = answer.downloader
-        return answer.objects
+        return answer
     }
 
     static func digest(of object: Digest, in text: String, _ trusted: AttestationAuthorities) throws -> Digest {

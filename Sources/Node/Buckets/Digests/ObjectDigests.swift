@@ -29,6 +29,8 @@ final class ObjectDigests: Sendable {
 
     /// Time for peers to learn that this node has a model.
     private static let announcementTime: Duration = .seconds(2)
+    /// Least time for which the downloading node may lag behind the indexer. It exceeds the longest pause after an outage.
+    private static let leastWait: Duration = .seconds(15)
 
     let records: RepositoryRecords<ObjectRecord>
     let downloads: OwnDownloads
@@ -63,29 +65,30 @@ final class ObjectDigests: Sendable {
         let unknown: [BucketObject] = objects.filter { digests[$0.id] == nil }.sorted { $0.size > $1.size }
         if !unknown.isEmpty {
             let listing: Digest = SHA256.hash(objects.flatMap(\.id.rawBytes))
-            let learned: Result<[Digest: Digest], RegistryError> = await RegistryClient.$retriesEnd.withValue(nil) {
-                do throws(RegistryError) { return .success(try await learn(unknown, of: listing, session)) } catch {
-                    return .failure(error)
+            let finished = FinishedObjects(of: unknown)
+            do {
+                let learned = try await finished.storing {
+                    try await learn(unknown, of: listing, session, finished)
+                } record: { [self] in
+                    await record($0, session)
                 }
-            }
-            digests.merge(try learned.get()) { first, _ in first }
+                digests.merge(learned) { first, _ in first }
+            } catch { throw RegistryError(caught: error) }
         }
-        await record(objects, digests, session)
+        await record(objects.compactMap { object in digests[object.id].map { (object, $0) } }, session)
         downloads.allow(session, toRead: objects.map(\.id))
         return digests
     }
 
-    private func record(_ objects: [BucketObject], _ digests: [Digest: Digest], _ session: BucketSession) async {
+    private func record(_ objects: FinishedObjects.Batch, _ session: BucketSession) async {
         var added: [String: ObjectRecord] = [:]
-        for object in objects {
-            added[object.id.hex] = digests[object.id].map { ObjectRecord(object: object, digest: $0) }
-        }
+        for (object, digest) in objects { added[object.id.hex] = ObjectRecord(object: object, digest: digest) }
         await records.record(added, in: session.reference.name, replacing: true)
     }
 
-    private func learn(_ objects: [BucketObject], of listing: Digest, _ session: BucketSession)
-        async throws(RegistryError) -> [Digest: Digest]
-    {
+    private func learn(
+        _ objects: [BucketObject], of listing: Digest, _ session: BucketSession, _ finished: FinishedObjects
+    ) async throws -> [Digest: Digest] {
         let (call, total): (UInt64, UInt64) = (.random(in: 0 ... .max), objects.reduce(0) { $0 + $1.size })
         let begun = PendingDownload(repository: session.reference.name, id: listing, totalBytes: total)
         running.withLock { $0[call] = Progress(download: begun) }
@@ -95,12 +98,17 @@ final class ObjectDigests: Sendable {
         var isUsable: Bool = true
         do {
             // Without room for copies, this node's download would only be one more.
-            try await inquiry?.ask(for: objects, offersDownload: room(for: objects, session) != nil) { done in
+            try await inquiry?.ask(for: objects, offersDownload: room(for: objects, session) != nil) {
+                done, available in
                 running.withLock { $0[call]?.done = { done } }
+                finished.add(available)
             }
-            try await inquiry?.waitForDownloader(atMost: max(.seconds(10), .now - start))
+            try await inquiry?.waitForDownloader(
+                of: objects, atMost: max(Self.leastWait, .now - start), progress: finished.add)
         } catch {
-            if Task.isCancelled { throw .cancellation }
+            if Task.isCancelled { throw RegistryError.cancellation }
+            // Every node would ask the same store, so working alone cannot help.
+            if error is RegistryError { throw error }
             isUsable = false
             logger.warning(
                 "the indexer has no digests for a model, so this node reads it from the bucket alone",
@@ -112,7 +120,8 @@ final class ObjectDigests: Sendable {
         let (ids, before): ([Digest], UInt64) = (rest.map(\.id), rest.reduce(total) { $0 - $1.size })
         running.withLock { $0[call]?.done = { [downloads] in ids.reduce(before) { $0 + downloads.done($1) } } }
         running.withLock { $0[call]?.download.isOwn = true }
-        return found.merging(try await download(rest, session, isUsable ? inquiry : nil)) { first, _ in first }
+        return found.merging(try await download(rest, session, isUsable ? inquiry : nil, finished)) { first, _ in first
+        }
     }
 
     /// Nil unless the disk has space for the copies and for the model.
@@ -121,12 +130,12 @@ final class ObjectDigests: Sendable {
         return try? session.client.budget?.reserve(objects.reduce(total) { $0 - downloads.done($1.id) }, chunks: total)
     }
 
-    private func download(_ objects: [BucketObject], _ session: BucketSession, _ inquiry: IndexerInquiry?)
-        async throws(RegistryError) -> [Digest: Digest]
-    {
+    private func download(
+        _ objects: [BucketObject], _ session: BucketSession, _ inquiry: IndexerInquiry?, _ finished: FinishedObjects
+    ) async throws(RegistryError) -> [Digest: Digest] {
         let outcome: Monitor<Bool?> = Monitor(nil)
         defer { outcome.withLock { $0 = $0 ?? false } }
-        if let inquiry { Task { await handOver(objects, inquiry, outcome: outcome) } }
+        if let inquiry { Task { await handOver(objects, inquiry, finished, outcome: outcome) } }
         let room: SpaceBudget.Reservation? = room(for: objects, session)
         if room == nil {
             logger.warning(
@@ -136,7 +145,8 @@ final class ObjectDigests: Sendable {
         let digests: [Digest] = try await objects.concurrentMap(width: 4) { [self] object throws(RegistryError) in
             let digest: Digest = try await downloads.digest(of: object, session, room: room)
             // Writing the records costs more than reading a small object again.
-            if object.size >= 64 << 20 { await record([object], [object.id: digest], session) }
+            if object.size >= 64 << 20 { await record([(object, digest)], session) }
+            finished.add([object.id: digest])
             return digest
         }
         outcome.withLock { $0 = true }
@@ -145,14 +155,18 @@ final class ObjectDigests: Sendable {
 
     /// Keeps other nodes waiting until this one can serve them, and then has the indexer read the objects for later ones.
     /// - Parameter outcome: whether the download has succeeded; nil while it runs.
-    private func handOver(_ objects: [BucketObject], _ begun: IndexerInquiry, outcome: Monitor<Bool?>) async {
+    private func handOver(
+        _ objects: [BucketObject], _ begun: IndexerInquiry, _ finished: FinishedObjects, outcome: Monitor<Bool?>
+    ) async {
         var inquiry: IndexerInquiry = begun
         let ids: [Digest] = objects.map(\.id)
         do {
-            try await inquiry.claim { outcome.withLock { $0 }.map { $0 && downloads.hasCopy(ofAny: ids) } ?? true }
+            try await inquiry.claim(sharing: { finished.shared }) {
+                outcome.withLock { $0 }.map { $0 && (finished.isStoring || downloads.hasCopy(ofAny: ids)) } ?? true
+            }
             guard outcome.withLock({ $0 }) == true else { return }
             try await Task.sleep(for: Self.announcementTime)
-            try await inquiry.ask(for: objects, offersDownload: false) { _ in }
+            try await inquiry.ask(for: objects, offersDownload: false) { _, _ in }
         } catch {
             logger.warning(
                 "the indexer has not read a model, so the next node must wait for that",

@@ -11,8 +11,6 @@ final class ObjectDownload: Sendable {
     typealias Sink = @Sendable (_ bytes: [UInt8], _ offset: UInt64) -> Void
 
     private static let rangeSize: UInt64 = 8 << 20
-    /// A connection to S3 carries up to about 90 MB/s, and one thread hashes about 1.3 GB/s.
-    private static let window: Int = 16
 
     let object: BucketObject
     let checksum: StoredChecksum?
@@ -28,14 +26,17 @@ final class ObjectDownload: Sendable {
     var done: UInt64 { position.withLock { $0 } }
 
     /// Calls must not overlap, and none may follow one that has read the last byte.
-    /// - Parameter extra: limits the ranges in memory beyond one for each download.
-    func run(on work: WorkQueue, extra: SharedAllowance, from source: @escaping Source, to sink: @escaping Sink)
-        async throws -> Digest
-    {
+    /// - Parameter model: the same for the objects that are needed together.
+    func run(
+        on work: WorkQueue, _ windows: RangeWindows, model: String, from source: @escaping Source,
+        to sink: @escaping Sink
+    ) async throws -> Digest {
         let size: UInt64 = object.size
+        let count = Int((size + Self.rangeSize - 1) / Self.rangeSize)
+        func window() -> Int { windows.window(for: object, of: model, rangesLeft: count - Int(done / Self.rangeSize)) }
+        defer { windows.window(for: object, of: model, rangesLeft: 0) }
         var ranges: OrderedDownload<[UInt8]> = OrderedDownload(
-            count: Int((size + Self.rangeSize - 1) / Self.rangeSize), first: Int(done / Self.rangeSize), guaranteed: 1,
-            extra: extra
+            count: count, first: Int(done / Self.rangeSize), guaranteed: 1, extra: windows.extra
         ) { number in
             let start = UInt64(number) * Self.rangeSize
             let range: Range<UInt64> = start..<min(size, start + Self.rangeSize)
@@ -45,7 +46,7 @@ final class ObjectDownload: Sendable {
             return bytes.withLock { $0 }
         }
         defer { ranges.close() }
-        while let range: OrderedDownload<[UInt8]>.Piece = try await ranges.next(window: Self.window) {
+        while let range: OrderedDownload<[UInt8]>.Piece = try await ranges.next(window: window()) {
             await work.run { [self] in
                 add(range.value)
                 sink(range.value, done)

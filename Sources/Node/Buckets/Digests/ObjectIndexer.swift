@@ -27,16 +27,25 @@ package final class ObjectIndexer: Sendable {
         let download: ObjectDownload
         let peer: NodeName
         /// Nil while it runs. A later order continues the download.
-        var failure: (reason: String, time: ContinuousClock.Instant)?
+        var failure: (reason: String, isMismatch: Bool, time: ContinuousClock.Instant)?
+    }
+
+    /// The node that has a task for one listing.
+    private struct Claim {
+        let peer: NodeName
+        var shared: [Digest]?
+        let end: ContinuousClock.Instant = .now + ObjectProtocol.claimTime
     }
 
     private struct State {
         var reads: [Digest: Read] = [:]
         /// The nodes that download a model themselves, by listing.
-        var claims: [Digest: (peer: NodeName, end: ContinuousClock.Instant)] = [:]
+        var downloaders: [Digest: Claim] = [:]
+        /// The nodes that send the orders, by listing. An order takes requests to the store, which others need not repeat.
+        var orderers: [Digest: Claim] = [:]
     }
 
-    /// Objects that are read at once. With `ranges`, they take up to 224 MiB.
+    /// Objects that are read at once. With `windows`, they take up to 224 MiB.
     private static let maxReads: (all: Int, each: Int) = (12, 4)
     /// Limit of claims, and of failed reads that are remembered.
     private static let maxEntries: Int = 1024
@@ -45,7 +54,7 @@ package final class ObjectIndexer: Sendable {
     private let allowed: [BucketEndpoint]
     private let client: RegistryClient
     private let dependencies: Dependencies
-    private let ranges = SharedAllowance(16)
+    private let windows = RangeWindows()
     private let state: Monitor<State> = Monitor(State())
 
     /// - Parameter allowed: the only stores that it contacts.
@@ -56,7 +65,8 @@ package final class ObjectIndexer: Sendable {
     /// Answers a node whose name the handshake has proven. Nil for an invalid query.
     package func respond(to peer: NodeName, body: [UInt8]) async -> [UInt8]? {
         guard let query = try? OCIJSON.decode(ObjectProtocol.Query.self, from: body),
-            query.objects.count <= ObjectProtocol.maxObjects, query.orders.count <= ObjectProtocol.maxOrders
+            query.objects.count <= ObjectProtocol.maxObjects, query.orders.count <= ObjectProtocol.maxOrders,
+            query.shared?.count ?? 0 <= ObjectProtocol.maxObjects
         else { return nil }
         // A read that ends between the two steps must not look as if nobody had begun it.
         let before: [Digest: Read] = state.withLock { $0.reads }
@@ -64,7 +74,9 @@ package final class ObjectIndexer: Sendable {
         let missing: Set<Digest> = Set(zip(query.objects, found).filter { $1 == nil }.map(\.0))
         var refusals: [Digest: String] = [:]
         for order in query.orders where missing.contains(order.object.id) {
-            do throws(RegistryError) { try begin(order, of: peer) } catch { refusals[order.object.id] = error.message }
+            do throws(RegistryError) { try begin(order, of: peer, for: query.listing) } catch {
+                refusals[order.object.id] = error.message
+            }
         }
         let answer: ObjectProtocol.Answer = state.withLock { state in
             let objects: [ObjectProtocol.State] = zip(query.objects, found).map { id, attestation in
@@ -76,28 +88,51 @@ package final class ObjectIndexer: Sendable {
                 return .init(failure: read.peer == peer ? failure.reason : nil)
             }
             let isNeeded: Bool = !missing.isEmpty && objects.allSatisfy { $0.done == nil }
+            let downloader = Self.claim(query, for: peer, isNeeded: isNeeded, &state.downloaders)
+            // After a failure it is another node's turn, whose credentials may work. After a mismatch, this one sends the
+            // exact sizes of the parts.
+            let hasFailed = zip(query.objects, objects).contains {
+                $1.failure != nil && state.reads[$0]?.failure?.isMismatch != true
+            }
+            let mayOrder =
+                downloader == .you
+                || Self.claimOrders(
+                    of: query.listing, for: peer, keeps: !missing.isEmpty && !hasFailed, &state.orderers)
             return ObjectProtocol.Answer(
-                downloader: Self.claim(query, for: peer, isNeeded: isNeeded, &state), objects: objects)
+                downloader: downloader, shared: downloader == .other ? state.downloaders[query.listing]?.shared : nil,
+                objects: objects.map { !mayOrder && $0 == .init() ? .init(done: 0) : $0 })
         }
         return try? OCIJSON.encode(answer)
     }
 
     /// The first node that asks for a new model downloads it itself, so that it does not wait for the indexer.
     private static func claim(
-        _ query: ObjectProtocol.Query, for peer: NodeName, isNeeded: Bool, _ state: inout State
+        _ query: ObjectProtocol.Query, for peer: NodeName, isNeeded: Bool, _ claims: inout [Digest: Claim]
     ) -> ObjectProtocol.Answer.Downloader {
-        state.claims = state.claims.filter { .now < $0.value.end }
-        if let holder: NodeName = state.claims[query.listing]?.peer, holder != peer { return .other }
-        guard query.isDownloading || query.offersDownload && isNeeded, state.claims.count < maxEntries else {
-            state.claims[query.listing] = nil
+        claims = claims.filter { .now < $0.value.end }
+        if let holder: NodeName = claims[query.listing]?.peer, holder != peer { return .other }
+        guard query.isDownloading || query.offersDownload && isNeeded, claims.count < maxEntries else {
+            claims[query.listing] = nil
             return .none
         }
-        state.claims[query.listing] = (peer, .now + ObjectProtocol.claimTime)
+        claims[query.listing] = Claim(peer: peer, shared: query.shared)
         return .you
     }
 
+    /// Returns whether this node should send the orders.
+    private static func claimOrders(
+        of listing: Digest, for peer: NodeName, keeps: Bool, _ claims: inout [Digest: Claim]
+    )
+        -> Bool
+    {
+        claims = claims.filter { .now < $0.value.end }
+        if let holder = claims[listing]?.peer, holder != peer { return false }
+        claims[listing] = keeps && claims.count < maxEntries ? Claim(peer: peer) : nil
+        return true
+    }
+
     /// Does nothing while the object is being read, or the indexer is busy.
-    private func begin(_ order: ObjectProtocol.Order, of peer: NodeName) throws(RegistryError) {
+    private func begin(_ order: ObjectProtocol.Order, of peer: NodeName, for listing: Digest) throws(RegistryError) {
         let (call, id): (OriginCall, Digest) = (try order.call(allowed: allowed), order.object.id)
         let download: ObjectDownload? = state.withLock { state in
             let isFull: Bool = state.reads.count >= Self.maxEntries
@@ -113,21 +148,28 @@ package final class ObjectIndexer: Sendable {
             state.reads[id] = Read(download: download, peer: peer)
             return download
         }
-        if let download { Task { await read(download, with: call) } }
+        guard let download else { return }
+        // A node concludes from repeated failures that the indexer is unusable, so each must be the store's own answer.
+        Task { await RegistryClient.$ignoresCircuit.withValue(true) { await read(download, of: listing, with: call) } }
     }
 
-    private func read(_ download: ObjectDownload, with call: OriginCall) async {
+    private func read(_ download: ObjectDownload, of listing: Digest, with call: OriginCall) async {
         let id: Digest = download.object.id
         do {
-            let digest: Digest = try await download.run(on: dependencies.work, extra: ranges) { [client] in
-                _ = try await client.read(call, into: $0)
+            let digest = try await download.run(on: dependencies.work, windows, model: listing.hex) { [client] target in
+                // The indexer may have no network path to a store that has never answered it.
+                _ = try await RegistryClient.waiting(through: { $0.isOutage && ($0.status != nil || download.done > 0) }
+                ) {
+                    () throws(RegistryError) in try await client.read(call, into: target)
+                }
             } to: { _, _ in
             }
             try await dependencies.store(ObjectProtocol.statement(of: id, digest: digest))
             state.withLock { $0.reads[id] = nil }
             dependencies.report(download.object.name, nil)
         } catch {
-            state.withLock { $0.reads[id]?.failure = (String("\(error)".prefix(400)), .now) }
+            let isMismatch = (error as? RegistryError)?.code == .digestMismatch
+            state.withLock { $0.reads[id]?.failure = (String("\(error)".prefix(400)), isMismatch, .now) }
             dependencies.report(download.object.name, "\(error)")
         }
     }

@@ -7,7 +7,7 @@ package enum ObjectProtocol {
     /// Limit of the objects in a query, and of the orders.
     static let (maxObjects, maxOrders): (Int, Int) = (128, 4)
     static let maxAnswerBytes: Int = maxObjects * (LayerAttestation.maxBytes + 256)
-    /// Time for which a node counts as downloading after it has said so.
+    /// Time for which a node counts as downloading, or as sending the orders, after its last query.
     static let claimTime: Duration = .seconds(8)
 
     package struct Query: Codable, Sendable {
@@ -17,6 +17,8 @@ package enum ObjectProtocol {
         var offersDownload: Bool = false
         /// Whether it is doing so.
         var isDownloading: Bool = false
+        /// The first objects that the downloading node can send to its peers already.
+        var shared: [Digest]?
         var objects: [Digest] = []
         var orders: [Order] = []
     }
@@ -35,6 +37,8 @@ package enum ObjectProtocol {
         enum Downloader: String, Codable { case none, you, other }
 
         var downloader: Downloader = .none
+        /// What the other node has last said.
+        var shared: [Digest]?
         /// One for each object of the query.
         var objects: [State] = []
     }
@@ -42,7 +46,7 @@ package enum ObjectProtocol {
     /// With no member, the indexer needs an order.
     struct State: Codable, Equatable, Sendable {
         var attestation: String?
-        /// The bytes so far, while it reads the object.
+        /// The bytes so far, while it reads the object or expects the order from another node.
         var done: UInt64?
         /// Why this node's last order has failed.
         var failure: String?

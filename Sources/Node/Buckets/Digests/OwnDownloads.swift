@@ -21,17 +21,13 @@ final class OwnDownloads: Sendable {
 
     /// The kubelet can wait two minutes before it asks for a volume again.
     private static let idleTime: Duration = .seconds(300)
-    /// How long a download waits through an outage.
-    private static let outageTime: Duration = .seconds(600)
-    private static let backoff = Backoff(first: .seconds(1), limit: .seconds(15), jitter: 0.25)
     /// Each needs a descriptor. Smaller objects than the largest of a model are downloaded twice beyond this.
     private static let maxCopies: Int = 512
 
     private let sessions: BucketSessions
     private let work: WorkQueue
     private let admit: Admit
-    /// 128 MiB, beyond 8 MiB for each object.
-    private let ranges = SharedAllowance(16)
+    private let windows = RangeWindows()
     private let objects = KeyedSemaphore(each: 4, all: 8)
     private let flights: SingleFlight<Digest, Digest> = SingleFlight(idleTimeout: .seconds(1))
     /// By the object's id.
@@ -97,14 +93,15 @@ final class OwnDownloads: Sendable {
         entries.withLock { $0 = $0.filter { running.contains($0.key) || .now < $0.value.lastUse + Self.idleTime } }
     }
 
-    private func download(_ object: BucketObject, _ session: BucketSession, _ room: SpaceBudget.Reservation?)
-        async throws -> Digest
-    {
+    /// - Parameter isExact: see `StoredChecksum.of`.
+    private func download(
+        _ object: BucketObject, _ session: BucketSession, _ room: SpaceBudget.Reservation?, isExact: Bool = false
+    ) async throws -> Digest {
         let id: Digest = object.id
         var entry: Entry? = entries.withLock { $0[id] }
         if let digest: Digest = entry?.digest { return digest }
         if entry?.download.done ?? object.size == object.size {
-            let checksum: StoredChecksum? = try await Self.throughOutages { try await .of(object, session) }
+            let checksum = try await StoredChecksum.of(object, session, isExact: isExact)
             let hasRoom: Bool =
                 room != nil && entries.withLock { $0.values.count { $0.copy?.exists == true } } < Self.maxCopies
             let directory: String? = hasRoom ? session.client.budget?.directory : nil
@@ -117,7 +114,8 @@ final class OwnDownloads: Sendable {
         guard let entry else { throw CancellationError() }
         defer { entries.withLock { $0[id]?.lastUse = .now } }
         do {
-            let digest: Digest = try await entry.download.run(on: work, extra: ranges) { [self] in
+            let digest: Digest = try await entry.download.run(on: work, windows, model: session.reference.name) {
+                [self] in
                 try await admit($0.rest.count)
                 try await read(object, session, into: $0)
             } to: { [copy = entry.copy] bytes, offset in
@@ -128,26 +126,20 @@ final class OwnDownloads: Sendable {
             return digest
         } catch let error as RegistryError where error.code == .digestMismatch || error.fault == .changed {
             entries.withLock { $0[id] = nil }
-            throw error
+            guard error.code == .digestMismatch, !isExact, entry.download.checksum?.parts != nil,
+                let exact = try await StoredChecksum.of(object, session, isExact: true),
+                exact != entry.download.checksum
+            else { throw error }
+            return try await download(object, session, room, isExact: true)
         }
     }
 
     private func read(_ object: BucketObject, _ own: BucketSession, into target: RangeTarget) async throws {
-        let result: RangeResult? = try await Self.throughOutages {
+        let result = try await RegistryClient.waiting(through: \.isOutage) { () throws(RegistryError) -> RangeResult? in
             try await sessions.reading(own.reference, own.client) { session throws(RegistryError) in
                 "\(session.endpoint)" == object.endpoint ? try await session.read(object, into: target) : nil
             }
         }
         guard result != nil else { throw RegistryError(.unauthorized, "no credentials are left for \(object.name)") }
-    }
-
-    private static func throughOutages<Value>(_ request: () async throws -> Value) async throws -> Value {
-        let end: ContinuousClock.Instant = .now + outageTime
-        var backoff: Backoff = Self.backoff
-        while true {
-            do { return try await request() } catch let error as RegistryError where error.isOutage && .now < end {
-                try await Task.sleep(for: max(backoff.next(), error.retryAfter ?? .zero))
-            }
-        }
     }
 }

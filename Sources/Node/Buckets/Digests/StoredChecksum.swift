@@ -14,22 +14,38 @@ struct StoredChecksum: Codable, Equatable, Sendable {
     /// The sizes of a multipart upload's parts, if `value` is the checksum of their checksums.
     var parts: [UInt64]?
 
-    /// Nil if the store has none, or does not say how it was computed.
-    static func of(_ object: BucketObject, _ session: BucketSession) async throws(RegistryError) -> StoredChecksum? {
-        do throws(RegistryError) {
-            let head: ResponseHead = try await session.headers(of: object)
-            guard ObjectVersion(head) == object.version, let (found, count) = stated(in: head) else { return nil }
-            guard let count else { return found }
-            guard (1...maxParts).contains(count) else { return nil }
-            let heads: [ResponseHead] = try await Array(1...count).concurrentMap(width: 16) {
-                part throws(RegistryError) in
+    /// Nil if the store has none, or does not say how it was computed. It waits through an outage.
+    /// - Parameter isExact: asks for the size of every part. Otherwise, all but the last are assumed to be equal if the
+    ///   first and the last agree with that, so a mismatch must be confirmed with the exact sizes.
+    static func of(_ object: BucketObject, _ session: BucketSession, isExact: Bool = false)
+        async throws(RegistryError) -> StoredChecksum?
+    {
+        @Sendable func isTemporary(_ error: RegistryError) -> Bool { error.isOutage && error.status != 501 }
+        @Sendable func headers(part: Int?) async throws(RegistryError) -> ResponseHead? {
+            let head = try await RegistryClient.waiting(through: isTemporary) { () throws(RegistryError) in
                 try await session.headers(of: object, part: part)
             }
-            var checksum: StoredChecksum = found
-            checksum.parts = heads.map { ObjectVersion($0) == object.version ? $0.contentLength ?? 0 : 0 }
+            return ObjectVersion(head) == object.version ? head : nil
+        }
+        func sizes(of parts: [Int]) async throws(RegistryError) -> [UInt64] {
+            try await parts.concurrentMap(width: 16) { part throws(RegistryError) in
+                try await headers(part: part)?.contentLength ?? 0
+            }
+        }
+        do throws(RegistryError) {
+            guard let head = try await headers(part: nil), let (found, count) = stated(in: head) else { return nil }
+            guard let count else { return found }
+            guard (1...maxParts).contains(count) else { return nil }
+            var checksum = found
+            if !isExact, count > 2 {
+                let ends = try await sizes(of: [1, count])
+                checksum.parts = Array(repeating: ends[0], count: count - 1) + [ends[1]]
+                if checksum.fits(size: object.size) { return checksum }
+            }
+            checksum.parts = try await sizes(of: Array(1...count))
             return checksum.fits(size: object.size) ? checksum : nil
         } catch {
-            if error.isOutage || error.code == .cancelled { throw error }
+            if isTemporary(error) || error.code == .cancelled { throw error }
             // The download reports a refusal with its cause, which a response to HEAD lacks.
             return nil
         }

@@ -112,7 +112,9 @@ struct ModelPuller {
     }
 
     /// Only the requested repository counts here. Others that have the same manifest say nothing about this request.
-    private func admit(_ requested: ResolvedManifest, progress: @escaping PullProgress) async throws -> ResolvedManifest
+    /// - Parameter early: set if the manifest is only a part of the model.
+    func admit(_ requested: ResolvedManifest, early: EarlyFiles? = nil, progress: @escaping PullProgress) async throws
+        -> ResolvedManifest
     {
         let origin: Reference = requested.request.reference
         let sharing: SharingPolicy.Sharing? = await images.peers.sharing(of: requested, at: origin)
@@ -139,12 +141,12 @@ struct ModelPuller {
                 origin, for: requested, peers: sharing == nil ? nil : dependencies.cluster)
             await images.space.prepare(isPreheat: requested.request.isPreheat)
             try await images.space.inGate {
-                try await files.pull(needed, from: source) {
+                try await files.pull(needed, from: source, hold: early?.hold) {
                     downloads.note(download, done: $0 - min($0, written), of: fileBytes - written)
                     progress(archiveBytes + $0, archiveBytes + fileBytes)
                 }
             }
-            for job in needed { report(job, of: manifest) }
+            if let early { early.downloaded += needed } else { report(needed, of: manifest) }
             dependencies.metrics.layers["pulled"].increment(by: UInt64(needed.count))
             dependencies.logger.info(
                 "files pulled",
@@ -156,6 +158,10 @@ struct ModelPuller {
         }
         manifest.proofs.model = Grant(reference: manifest.request.reference)
         return manifest
+    }
+
+    func report(_ jobs: [FilePuller.Job], of manifest: ResolvedManifest) {
+        for job in jobs { report(job, of: manifest) }
     }
 
     private func report(_ job: FilePuller.Job, of manifest: ResolvedManifest) {
@@ -174,6 +180,8 @@ struct ModelPuller {
     ) async throws -> [FilePuller.Job] {
         let distinct: [FileList.File] = Self.distinctFiles(of: manifest)
         if isPublic { return distinct.map { FilePuller.Job($0, FileAccess(secret: nil, repository: origin.name)) } }
+        // A bucket's manifest has taken reads of the same objects already.
+        let hasBegun = Monitor(origin.originKind == .bucket && manifest.request.outage == nil)
         return try await distinct.concurrentMap(width: Self.proofsAtOnce) { [files, prover] file in
             let known: [FileAccess] = await files.ledger.entries(of: file.content.layerID)
             if let access = known.last(where: { $0.secret != nil && $0.repository == origin.name }) {
@@ -181,7 +189,7 @@ struct ModelPuller {
             }
             let proven = origin.name == manifest.request.reference.name ? manifest.request.provenFiles : nil
             if let access = proven?.withLock({ $0[file.content.layerID] }) { return FilePuller.Job(file, access) }
-            let samples: [UInt8] = try await prover.prove(.samples(file), at: origin, for: manifest)
+            let samples = try await prover.prove(.samples(file, hasBegun: hasBegun), at: origin, for: manifest)
             let access = FileAccess(file, at: origin, samples: samples)
             proven?.withLock { $0[file.content.layerID] = access }
             return FilePuller.Job(file, access)

@@ -38,6 +38,20 @@ package final class FilePuller: Sendable {
         package var fromOrigin: Range<UInt64>
     }
 
+    /// Keeps finished downloads open to peers until it ends, for a model that cannot be opened yet. Thread-safe.
+    package final class Hold: Sendable {
+        private let downloads: Monitor<[FilePieces]> = Monitor([])
+
+        package init() {}
+
+        deinit { for download in downloads.withLock({ $0 }) { download.release() } }
+
+        fileprivate func add(_ download: FilePieces) {
+            download.retain()
+            downloads.withLock { $0.append(download) }
+        }
+    }
+
     /// Files of one pull at once.
     private static let filesAtOnce: (preheat: Int, other: Int) = (3, 8)
     /// Pieces that are being fetched only for peers: 64 MiB of memory.
@@ -95,7 +109,7 @@ package final class FilePuller: Sendable {
     /// Returns when the gate has each file, and the ledger admits its job. The gate then spares it in evictions.
     /// - Parameter progress: gets the number of bytes that are done.
     package func pull(
-        _ jobs: [Job], from source: PieceSource,
+        _ jobs: [Job], from source: PieceSource, hold: Hold? = nil,
         progress: @escaping @Sendable (UInt64) -> Void = { _ in }
     ) async throws {
         // Every node takes the same order, so that they need the same pieces at about the same time.
@@ -121,6 +135,7 @@ package final class FilePuller: Sendable {
         try await layers.engine.pulling(jobs.map(\.layer), at: source.priority) {
             _ = try await queue.concurrentMap(width: width) { job, download in
                 try await self.pull(job, download)
+                if download.phase == .verified { hold?.add(download) }
                 finished.withLock { _ = $0.insert(job.layer) }
             }
         }
