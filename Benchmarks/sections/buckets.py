@@ -14,12 +14,15 @@ import rig
 from bench import Bench
 from report import Run
 from rig import synthetic
-from rig.bucket_store import PORT, SeaweedFS, key
+from rig.bucket_store import PORT, MinIO, SeaweedFS, key
 from rig.hub_cluster import Cluster, Node, network_namespace, prepare
+from rig.stand_ins.bucket_front import MOMENTS, BucketFront, Outage
 
 from sections.large_model import memory
 
 SIZE, SHARDS, NODES = 4 * 10**9, 4, 8
+# For `slow_down`: a model whose shards suit `MOMENTS`, and the requests per second that the store accepts.
+SMALL_SIZE, SMALL_SHARDS, REQUEST_RATE = 480 * 10**6, 8, 100
 READ = 'cat "$0"/* >/dev/null'
 RIVAL_SETTINGS = {
     "AWS_EC2_METADATA_DISABLED": "true", "RUNAI_STREAMER_S3_USE_VIRTUAL_ADDRESSING": "0",
@@ -52,21 +55,28 @@ with SafetensorsStreamer() as streamer:
 class BucketCluster(Cluster):
     """Nodes and an indexer. The store takes the place of one more node, so that all of them share its link."""
 
-    def __init__(self, count: int, tools: Path) -> None:
+    def __init__(self, count: int, tools: Path, size: int = SIZE) -> None:
         self.host = f"10.77.0.{11 + count}"
         super().__init__(count + 1, f"s3.endpoints: ['http://{self.host}:{PORT}']")
-        self.tools = tools
+        self.tools, self.size = tools, size
 
-    def start(self) -> None:
+    def start(self, is_minio: bool = False, is_throttled: bool = False) -> None:
+        """A throttled store is MinIO behind `front`."""
         self.place = self.nodes.pop()
         self.script("scenarios/kill", self.place.number)
         for node in self.nodes:
             node.configure(f"indexer.caFile: {node.directory}/tls/ca.crt")
         self.start_indexer()
+        directory = self.directory / "store"
+        store = (MinIO(self.tools, directory, self.host, PORT + 1 if is_throttled else PORT) if is_minio
+                 else SeaweedFS(self.tools, directory, {"reader": ["Read", "List"]}, self.host))
         with network_namespace(f"chunkd-n{self.place.number}"):
-            self.store = self.enter_context(SeaweedFS(self.tools, self.directory / "store", {"reader": ["Read", "List"]}, self.host))
+            self.store = self.enter_context(store)
+            if is_throttled:
+                self.front = self.enter_context(contextlib.closing(BucketFront((self.host, PORT), f"{self.host}:{store.port}", ("", ""))))
+                self.front.faults.rate = REQUEST_RATE
         self.store.client.create_bucket(Bucket="models")
-        self.variables = key("reader") | {"AWS_ENDPOINT_URL": self.store.endpoint, "AWS_REGION": "us-east-1"}
+        self.variables = key("reader") | {"AWS_ENDPOINT_URL": f"http://{self.host}:{PORT}", "AWS_REGION": "us-east-1"}
 
     def publish(self, name: str, size: int, shards: int) -> str:
         (self.directory / name).mkdir()
@@ -88,8 +98,8 @@ class BucketCluster(Cluster):
         with ThreadPoolExecutor(len(nodes)) as pool:
             list(pool.map(action, nodes))
         sent = self.sent_bytes() - before
-        run = {"seconds": round(time.monotonic() - start, 2), "copies": round(sent / SIZE, 4), "bytes": sent}
-        rig.say(f"{len(nodes)} of {NODES} nodes: {run}")
+        run = {"seconds": round(time.monotonic() - start, 2), "copies": round(sent / self.size, 4), "bytes": sent}
+        rig.say(f"{len(nodes)} of {len(self.nodes)} nodes: {run}")
         return run
 
     def mount(self, node: Node, reference: str) -> Path:
@@ -108,7 +118,7 @@ class BucketCluster(Cluster):
     def rival(self, name: str, code: str, reference: str, node: Node) -> Iterator[Callable[[], None]]:
         target = node.directory / "download"
         variables = self.variables | RIVAL_SETTINGS | {"PYTHONPATH": str(self.tools / "rivals" / name)}
-        command = node.client(self.tools / "loaders/bin/python3", "-c", code, reference, target, SIZE, **variables)
+        command = node.client(self.tools / "loaders/bin/python3", "-c", code, reference, target, self.size, **variables)
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
             def load() -> None:
                 errors = process.communicate(b"\n", timeout=1800)[1]
@@ -129,9 +139,9 @@ class BucketCluster(Cluster):
             return self.timed(lambda node: loads[node](), nodes)
 
 
-def measure(bench: Bench) -> None:
+def measure(bench: Bench, is_minio: bool = False) -> None:
     with BucketCluster(NODES, prepare("store", "loaders", "rivals")) as cluster:
-        cluster.start()
+        cluster.start(is_minio)
         alone, together = (cluster.publish(name, SIZE, SHARDS) for name in ("alone", "together"))
         cluster.script("scenarios/rate", cluster.place.number, "1gbit")
         first, later = cluster.nodes[:1], cluster.nodes[1:2]
@@ -147,6 +157,27 @@ def measure(bench: Bench) -> None:
             one, eight = (cluster.with_rival(name, code, together, nodes) for nodes in (first, cluster.nodes))
             for case, run in ours.items():
                 bench.record(f"{case} {name}", run, eight if case == "eight" else one)
+
+
+def slow_down(bench: Bench) -> None:
+    """Four nodes, and three seconds of SlowDown from each step of a mount. The step with the most copies counts."""
+    with BucketCluster(4, prepare("store", "loaders", "rivals"), SMALL_SIZE) as cluster:
+        cluster.start(is_minio=True, is_throttled=True)
+        runs: list[Run] = []
+        for moment, begins in MOMENTS.items():
+            reference = cluster.publish(moment, SMALL_SIZE, SMALL_SHARDS)
+            cluster.front.faults.before = Outage(begins, 3)
+            runs.append(cluster.with_chunkd(reference, cluster.nodes))
+            for node in cluster.nodes:
+                node.clear()
+        worst = max(runs, key=lambda run: run["copies"])
+        for name, code in (("kserve", KSERVE), ("runai", RUNAI)):
+            cluster.front.faults.before = Outage(MOMENTS["download"], 3)
+            try:
+                bench.record(name, worst, cluster.with_rival(name, code, reference, cluster.nodes))
+            except rig.Failed as error:
+                rig.say(str(error))
+                bench.record(name, worst)
 
 
 def peak_memory(bench: Bench) -> None:
