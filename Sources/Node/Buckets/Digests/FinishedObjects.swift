@@ -19,6 +19,10 @@ final class FinishedObjects: Sendable {
         var phase: Phase = .idle
     }
 
+    /// A batch ends with the object that reaches this size. Nodes that lag behind then work on the same large file, and
+    /// request fewer pieces at once from the one node that has it.
+    private static let batchSize: UInt64 = 256 << 20
+
     private let state: Monitor<State>
     private let changed = Signal()
 
@@ -35,15 +39,14 @@ final class FinishedObjects: Sendable {
     /// - Parameter digests: by object id. Those that were added before are ignored.
     func add(_ digests: [Digest: Digest]) {
         state.withLock { state in
-            for (id, digest) in digests {
+            for (id, digest) in digests.sorted(by: { $0.key < $1.key }) {
                 if let object = state.unknown.removeValue(forKey: id) { state.waiting.append((object, digest)) }
             }
         }
         changed.wake()
     }
 
-    /// Runs `body`, which adds the objects, and returns once they are stored. What has been added during one call of the
-    /// intake is the next batch.
+    /// Runs `body`, which adds the objects, and returns once they are stored.
     /// - Parameter record: makes objects readable by their digests.
     func storing<Value>(
         _ body: () async throws -> Value, record: @escaping @Sendable (Batch) async -> Void
@@ -76,8 +79,13 @@ final class FinishedObjects: Sendable {
             return nil
         }
         return state.withLock { state in
-            defer { state.waiting = [] }
-            return state.waiting.isEmpty ? nil : state.waiting
+            var (count, size) = (0, UInt64(0))
+            while count < state.waiting.count, size < Self.batchSize {
+                size += state.waiting[count].object.size
+                count += 1
+            }
+            defer { state.waiting.removeFirst(count) }
+            return count == 0 ? nil : Array(state.waiting.prefix(count))
         }
     }
 }
