@@ -525,7 +525,7 @@ let package = Package(
         tests("IndexerTests", ["Indexer"]),
         tests(
             "InstallerTests", ["ChunkCore", "Installer", "LinuxSystem", "NodePlan", "NodeTestSupport", "TestSupport"]),
-        tests("IntegrityTests", ["ChunkCore", "Integrity"]),
+        tests("IntegrityTests", ["ChunkCore", "Integrity", "TestSupport"]),
         tests("IssuerTests", ["ControlAPI", "Issuer", "PKI", "Settings"]),
         tests(
             "KernelTests",

@@ -73,6 +73,12 @@ class Row:
         return statistics.median(self.values(side))
 
 
+def by_role(name: str, sample: str, *roles: str) -> list[Row]:
+    titles = {"agent": "the agent", "gate": "chunkgate and chunksnap", "peers": "the peer", "indexer": "the indexer",
+              "registry": "the registry", "others": "containerd, the program and the kernel"}
+    return [Row(f"Of that, {titles[role]}", name, sample, f"{role}_cpu_seconds") for role in roles]
+
+
 @dataclass(frozen=True)
 class CloudCase:
     title: str
@@ -105,12 +111,15 @@ class CloudCase:
             Row("First node", name, "first"),
             Row("A neighbor's fsync during that start, p99", name, "first", "fsync_p99_seconds", MILLISECONDS),
             Row("CPU time of the machine for that start", name, "first", "cpu_seconds"),
-            Row("The same without the indexer", name, "alone", "cpu_seconds"),
+            *by_role(name, "first", "agent", "gate", "indexer", "registry", "others"),
+            Row("CPU time of the machine without the indexer", name, "alone", "cpu_seconds"),
             Row("The same if the image has an index", name, "indexed", "cpu_seconds"),
             Row("Traffic until the program is ready, if the image has an index", name, "indexed", "received_bytes", MIB),
             Row("The same with a trace too", name, "traced", "received_bytes", MIB),
             Row("Until the index exists", name, "index"),
             Row("Second node", name, "second"),
+            Row("CPU time of the machine for that start", name, "second", "cpu_seconds"),
+            *by_role(name, "second", "agent", "gate", "peers", "others"),
             Row("Until it has every chunk", name, "resident"),
             Row("Until it has verified the whole image", name, "complete"),
             Row("A neighbor's fsync meanwhile, p99", name, "second", "fsync_p99_seconds", MILLISECONDS),
@@ -179,11 +188,17 @@ LARGE_MODELS = [
     Row("The same for 20 GB from a bucket", "bucket-memory", "memory", "peak_bytes", MIB),
     Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES),
 ]
+BUCKET_STORES = {"buckets": "SeaweedFS", "buckets-minio": "MinIO"}
+BUCKET_RIVALS = {"kserve": "KServe", "runai": "Run:ai"}
 BUCKETS = [
-    *(Row(f"{title}, beside {rival}", "buckets", f"{sample} {name}")
+    *(Row(f"{title} with {store}, beside {rival}", section, f"{sample} {name}")
+      for section, store in BUCKET_STORES.items()
       for sample, title in {"first": "First node", "later": "Later node", "eight": "Eight new nodes at once"}.items()
-      for name, rival in {"kserve": "KServe", "runai": "Run:ai"}.items()),
-    Row("Traffic from the bucket for eight nodes, beside KServe", "buckets", "eight kserve", "copies", COPIES),
+      for name, rival in BUCKET_RIVALS.items()),
+    *(Row(f"Traffic from {store} for eight nodes, beside KServe", section, "eight kserve", "copies", COPIES)
+      for section, store in BUCKET_STORES.items()),
+    *(Row(f"Traffic from MinIO for four nodes, with 3 s of SlowDown, beside {rival}", "buckets-slowdown", name, "copies", COPIES)
+      for name, rival in BUCKET_RIVALS.items()),
     Row("Traffic from the bucket for a second mount on a node, beside KServe", "buckets", "second pod kserve", "bytes", MIB),
 ]
 READS = [

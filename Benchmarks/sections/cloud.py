@@ -21,6 +21,7 @@ from cloud_nodes import CHART_SETTINGS, RANGE_BYTES, WITHOUT_INDEXER, CloudRunti
 from report import Run, show
 from rig import usage
 from rig.shaped import REGIONAL, UNLIMITED, Shape
+from roles import RoleTimes
 from rows import HEADLINES, CloudCase
 from testbed import Testbed
 
@@ -30,23 +31,17 @@ TIMEOUT = 900
 TOGETHER, SHARED_LINK = 3, Shape(20, 90_000_000, 125_000_000)
 
 
-def busy_seconds() -> float:
-    """CPU time of the whole machine."""
-    user, nice, system, _, _, *interrupts = map(int, Path("/proc/stat").read_text().split()[1:8])
-    return (user + nice + system + sum(interrupts)) / os.sysconf("SC_CLK_TCK")
-
-
 @contextlib.contextmanager
 def cold_start(runtime: CloudRuntime, image: Image, case: CloudCase) -> Iterator[tuple[Run, float]]:
     """Yields the result and the time at which the pull began. On a cloud disk, the neighbor runs until the block ends."""
     testbed, node = runtime.testbed, runtime.node
     runtime.activate()
     usage.prepare(image.blobs, min(8 * image.size, 10 * usage.GIBIBYTE))
-    received, cpu = testbed.received_bytes(node), busy_seconds()
+    received, cpu = testbed.received_bytes(node), RoleTimes(testbed, [node])
     with cloud_disk.neighbor(testbed.node_directory(node)) if case.has_cloud_disk else contextlib.nullcontext(Run()) as fsyncs:
         began = time.time()
         pulled, ran = runtime.pull(image), runtime.run(image)
-        run: Run = {"seconds": round(pulled + ran, 3), "pull_seconds": round(pulled, 3), "cpu_seconds": round(busy_seconds() - cpu, 2),
+        run: Run = {"seconds": round(pulled + ran, 3), "pull_seconds": round(pulled, 3), **cpu.so_far(),
                     "image_bytes": image.size, "received_bytes": testbed.received_bytes(node) - received}
         yield run, began
     run |= fsyncs
@@ -195,8 +190,9 @@ def together(bench: Bench, case: CloudCase, engine: str | None, _round: int) -> 
             start_indexer(testbed)
         runtimes = [CloudRuntime(testbed, node, "chunkd" if engine else "erofs") for node in range(1, TOGETHER + 1)]
         usage.prepare(image.blobs, min(TOGETHER * 8 * image.size, 10 * usage.GIBIBYTE))
+        cpu = RoleTimes(testbed, range(1, TOGETHER + 1))
         seconds = max(pool.map(lambda runtime: runtime.pull(image) + runtime.run(image), runtimes))
-        return show("together", {"seconds": round(seconds, 3)} | registry_traffic(testbed, image))
+        return show("together", {"seconds": round(seconds, 3)} | cpu.so_far() | registry_traffic(testbed, image))
 
 
 def above_warm(results: dict[str, Run]) -> Run:

@@ -9,7 +9,7 @@ import Testing
 @testable import Gate
 
 @Suite struct EarlyBootstrapsTests {
-    enum Arrival: CaseIterable { case byIndex }
+    enum Arrival: CaseIterable { case byIndex, inFull }
 
     private let scratch: ScratchDirectory
     private let store: Store
@@ -31,6 +31,7 @@ import Testing
 
     /// - Parameter name: the layer's name in its index, which may be false.
     private func add(_ archive: TarArchive, _ arrival: Arrival, as name: Digest? = nil) throws -> OCIImageRecord.Layer {
+        if arrival == .inFull { return try write(archive, to: store) }
         let indexer = try Store(root: scratch.appending("indexer-\(SHA256.hash(archive.whole).hex)"), kept: [:]) {
             _, _ in
         }

@@ -26,6 +26,7 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
 
     /// The digest that the archive must have.
     let layer: Digest
+    private(set) var tree: ArrivingTree? = ArrivingTree()
     private let path: String
     private let data: File
     private let headers: File
@@ -83,8 +84,7 @@ final class LayerDraft: StagedDraft, @unchecked Sendable {
             var unhashed = bytes
             try splitter.feed(bytes, headers: { try take(headers: $0) }, chunk: { try take($0, along: &unhashed) })
             if interleaves { archive.hasher.update(unhashed) }
-            // The entries are read again from the headers when an image is opened.
-            _ = splitter.takeEntries()
+            for entry in splitter.takeEntries() { tree?.add(entry) }
             try writer.wait()
         }
     }
