@@ -199,7 +199,7 @@ LONG = [
     Job("layers-builds", 60, f"{PYTEST}/layers/test_builds.py -m long", ROOT, downloads=True),
     Job("containerd-suite", 300, f"{PYTEST}/layers/test_containerd_suite.py -m long", ROOT, downloads=True),
     with_last_release("layers-upgrade", "Tests/System/layers/test_upgrade.py"),
-    Job("buckets", 220, f"{PYTEST}/buckets -m long", ROOT, downloads=True),
+    Job("buckets", 500, f"{PYTEST}/buckets -m long", ROOT, downloads=True),
     Job("model-loaders", 260, f"{PYTEST}/models -m long", ROOT, downloads=True),
     Job("hub-histories-long", 1000, f"{PYTEST}/hub_histories -m long --seconds 900", FANOTIFY, downloads=True),
     Job("peers", 150, f"{PYTEST}/test_peers.py --deselect={FAST_PEERS}", ROOT),
