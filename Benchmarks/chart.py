@@ -1,57 +1,59 @@
 """Draws docs/performance.svg."""
 
-from dataclasses import replace
 from html import escape
 
 import rows
 from rows import Row
 
-WIDTH, MARGIN, BARS_LEFT, LONGEST_BAR, BAR_HEIGHT = 760, 20, 340, 270, 14
-BASELINE, CHUNKD, TEXT, MUTED = "#8c959f", "#0969da", "#1f2328", "#59636e"
-# The title, the baseline's name and the rows.
-PANELS = [
-    ("Time from pull to first output of a large image", "containerd", rows.TORCH.starts("fanotify")),
-    ("The same for a small image", "containerd", rows.NODE.starts("fanotify")),
-    ("Cost: CPU time of the first pull, with the indexer", "containerd",
-     [replace(rows.PYTHON.starts("fanotify")[0], title="Python", key="cpu_seconds")]),
-    ("Cost: network traffic", "containerd", [rows.FROM_A_PEER]),
-]
+WIDTH, MARGIN, LONGEST_BAR, BAR_HEIGHT = 880, 20, 170, 14
+# Where the bars of the two columns begin.
+COLUMNS = (180, 530)
+TEXT, MUTED = "#1f2328", "#59636e"
+COLORS = {"chunkd": "#0969da", "baseline": "#6e7781", "default": "#afb8c1"}
+STARTS = {"second": "Start on a later node, from a peer", "first": "Start on the first node, without an index"}
 
 
-def text(x: float, y: float, words: str, size: int = 13, color: str = TEXT, weight: str = "normal") -> str:
+def text(x: float, y: float, words: str, size: int = 12, color: str = TEXT, weight: str = "normal") -> str:
     return f'<text x="{x:.0f}" y="{y:.0f}" font-size="{size}" font-weight="{weight}" fill="{color}">{escape(words)}</text>'
 
 
-def panel(top: int, title: str, baseline: str, measured: list[Row]) -> tuple[list[str], int]:
-    """The elements of one bar chart, and the y coordinate below it."""
-    elements = [text(MARGIN, top, title, size=15, weight="bold")]
-    scale = LONGEST_BAR / max(row.median(side) for row in measured for side in ("baseline", "chunkd"))
-    y = top + 12
-    for row in measured:
-        elements.append(text(MARGIN, y + BAR_HEIGHT + 5, row.title))
-        for name, value, color in ((baseline, row.median("baseline"), BASELINE), ("chunkd", row.median(), CHUNKD)):
-            length = value * scale
-            elements.append(f'<rect x="{BARS_LEFT}" y="{y}" width="{length:.1f}" height="{BAR_HEIGHT}" fill="{color}"/>')
-            label = f"{row.unit.text(value)} {name}"
-            elements.append(text(BARS_LEFT + length + 6, y + 11, label, size=12, color=CHUNKD if name == "chunkd" else MUTED))
-            y += BAR_HEIGHT + 1
-        y += 7
-    return elements, y
+def bars(x: int, top: int, row: Row, names: dict[str, str], longest: float) -> list[str]:
+    """One for each side in `names` that is measured. The value `longest` gets the full length."""
+    elements = []
+    for number, side in enumerate(filter(row.values, names)):
+        y, length = top + number * (BAR_HEIGHT + 1), max(1, LONGEST_BAR * row.median(side) / longest)
+        color, weight = (COLORS[side], "bold") if side == "chunkd" else (MUTED, "normal")
+        elements += [f'<rect x="{x}" y="{y}" width="{length:.1f}" height="{BAR_HEIGHT}" fill="{COLORS[side]}"/>',
+                     text(x + length + 6, y + 11, f"{row.text(side)} {names[side]}", color=color, weight=weight)]
+    return elements
 
 
 def chart() -> str:
-    elements, bottom = [], 8
-    for title, baseline, wanted in PANELS:
-        if measured := [row for row in wanted if row.values()]:
-            bars, bottom = panel(bottom + 24, title, baseline, measured)
-            elements += bars
-    note = "Shorter is better. Medians; all nodes share one machine."
-    height = bottom + 30
+    elements, y = [], 12
+    names = {"chunkd": "chunkd", "baseline": "fastest containerd", "default": "default containerd"}
+    if cases := {title: case for title, case in rows.HEADLINES.items() if case.start("first").values()}:
+        elements += [text(x, y + 18, title, 14, weight="bold") for x, title in zip(COLUMNS, STARTS.values(), strict=True)]
+        y += 32
+    for title, case in cases.items():
+        starts = [case.start(sample) for sample in STARTS]
+        longest = max(row.median(side) for row in starts for side in names if row.values(side))
+        elements += [text(MARGIN, y + 18, title, 13), text(MARGIN, y + 34, case.size(), color=MUTED)]
+        for x, row in zip(COLUMNS, starts, strict=True):
+            elements += bars(x, y, row, names, longest)
+        y += 58
+    traffic = {"Download of a rebuilt layer": rows.REBUILT, "A month's registry traffic": rows.MONTH}
+    if traffic := {title: row for title, row in traffic.items() if row.values()}:
+        for x, (title, row) in zip(COLUMNS, traffic.items(), strict=False):
+            elements.append(text(x, y + 18, title, 14, weight="bold"))
+            elements += bars(x, y + 32, row, {"chunkd": "chunkd", "baseline": "containerd"}, max(row.median(), row.median("baseline")))
+        y += 74
+    note = "Shorter is better. Each image has its own scale. All nodes share one machine."
+    height = y + 30
     head = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"',
         ' role="img" font-family="Helvetica, Arial, DejaVu Sans, sans-serif">',
-        "<title>Measured results of chunkd beside their baselines</title>",
+        "<title>Start times and traffic of chunkd beside containerd</title>",
         # An opaque background keeps the chart legible on light and dark pages.
         f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="8" fill="#ffffff" stroke="#d1d9e0"/>',
     ]
-    return "\n".join([*head, *elements, text(MARGIN, bottom + 14, note, size=12, color=MUTED), "</svg>", ""])
+    return "\n".join([*head, *elements, text(MARGIN, y + 14, note, color=MUTED), "</svg>", ""])

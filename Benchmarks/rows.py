@@ -2,6 +2,7 @@
 
 import functools
 import json
+import math
 import statistics
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -9,8 +10,7 @@ from typing import Any
 
 RESULTS = Path(__file__).resolve().parent / "results"
 IMAGES = {"python": "Python", "node": "Node.js", "jvm": "JVM"}
-# These run in virtual time, so a busy machine cannot change their results.
-SIMULATED = {"gossip", "simulated-fleet"}
+FASTEST = "the fastest containerd"
 
 
 @functools.cache
@@ -22,11 +22,9 @@ def stored(name: str) -> dict[str, Any]:
 
 def refusal(name: str) -> str | None:
     """Why the stored results of a section must not be published."""
-    found = stored(name)
-    # Tests/Chaos/kills writes `passed`.
-    if found.get("failed") or not found.get("passed", True):
+    if stored(name).get("failed"):
         return "a round failed"
-    return "other programs were using the CPUs" if found.get("busy") and name not in SIMULATED else None
+    return "other programs were using the CPUs" if stored(name).get("busy") else None
 
 
 def section(name: str) -> dict[str, Any]:
@@ -40,17 +38,11 @@ class Unit:
     scale: float
     digits: int
 
-    def number(self, value: float) -> str:
-        return f"{value / self.scale:,.{self.digits}f}"
-
     def text(self, value: float) -> str:
-        return f"{self.number(value)} {self.name}".rstrip()
+        return f"{value / self.scale:,.{self.digits}f} {self.name}"
 
 
-SECONDS, MICROSECONDS, MIB = Unit("s", 1, 2), Unit("µs", 1, 1), Unit("MiB", 1 << 20, 0)
-COPIES, PERCENT, RATE = Unit("copies", 1, 2), Unit("%", 1, 2), Unit("B/s", 1, 0)
-MILLISECONDS = Unit("ms", 0.001, 0)
-FINE_COPIES, COUNT = Unit("copies", 1, 3), Unit("", 1, 0)
+SECONDS, MICROSECONDS, MIB, COPIES = Unit("s", 1, 2), Unit("µs", 1, 0), Unit("MiB", 1 << 20, 0), Unit("copies", 1, 2)
 
 
 @dataclass(frozen=True)
@@ -60,23 +52,27 @@ class Row:
     sample: str
     key: str = "seconds"
     unit: Unit = SECONDS
-
-    def runs(self, side: str = "chunkd") -> list[dict[str, Any]]:
-        """`side` is `chunkd`, `baseline` or, in the cloud sections, `default`."""
-        samples = section(self.section).get("samples", {}).get(self.sample, [])
-        return [sample[side] for sample in samples if self.key in (sample.get(side) or {})]
+    rival: str = FASTEST
+    # A baseline that is computed from chunkd's own run, and stored there under this key.
+    computed: str | None = None
 
     def values(self, side: str = "chunkd") -> list[float]:
-        return [run[self.key] for run in self.runs(side)]
+        """`side` is `chunkd`, `baseline` or, in the cloud sections, `default`."""
+        side, key = ("chunkd", self.computed) if side == "baseline" and self.computed else (side, self.key)
+        samples = section(self.section).get("samples", {}).get(self.sample, [])
+        return [sample[side][key] for sample in samples if key in (sample.get(side) or {})]
 
     def median(self, side: str = "chunkd") -> float:
         return statistics.median(self.values(side))
 
+    def text(self, side: str = "chunkd") -> str:
+        return self.unit.text(self.median(side)) if self.values(side) else ""
 
-def by_role(name: str, sample: str, *roles: str) -> list[Row]:
-    titles = {"agent": "the agent", "gate": "chunkgate and chunksnap", "peers": "the peer", "indexer": "the indexer",
-              "registry": "the registry", "others": "containerd, the program and the kernel"}
-    return [Row(f"Of that, {titles[role]}", name, sample, f"{role}_cpu_seconds") for role in roles]
+    def ratio(self) -> float | None:
+        return self.median() / self.median("baseline") if self.values() and self.values("baseline") else None
+
+    def release(self) -> str:
+        return str(section(self.section)["chunkd"]).partition(" at ")[0].removeprefix("chunkd ")
 
 
 @dataclass(frozen=True)
@@ -94,233 +90,101 @@ class CloudCase:
     def section(self, engine: str) -> str:
         return f"cloud-{self.image}{'-disk' if self.has_cloud_disk else ''}{'-docker' if self.uses_docker else ''}-{engine}"
 
-    def starts(self, engine: str) -> list[Row]:
-        return [Row(f"{self.title}: {sample} node", self.section(engine), sample) for sample in ("first", "second")]
+    def start(self, sample: str, engine: str = "fanotify") -> Row:
+        title = f"{self.title}: {STARTS[sample].lower()}" + ("" if engine == "fanotify" else f", `{engine}` engine")
+        return Row(title, self.section(engine), sample, rival="Docker alone" if self.uses_docker else FASTEST)
 
-    def all_starts(self, engine: str) -> list[Row]:
-        first, second = self.starts(engine)
-        return [first, replace(first, title=f"{self.title}: first node, without the indexer", sample="alone"),
-                replace(first, title=f"{self.title}: first node, indexed", sample="indexed"),
-                replace(first, title=f"{self.title}: first node, indexed and traced", sample="traced"), second,
-                replace(first, title=f"{self.title}: three nodes at once", sample="together"),
-                replace(first, title=f"{self.title}: already on the node", sample="warm")]
-
-    def details(self, engine: str) -> list[Row]:
-        name = self.section(engine)
-        return [
-            Row("First node", name, "first"),
-            Row("A neighbor's fsync during that start, p99", name, "first", "fsync_p99_seconds", MILLISECONDS),
-            Row("CPU time of the machine for that start", name, "first", "cpu_seconds"),
-            *by_role(name, "first", "agent", "gate", "indexer", "registry", "others"),
-            Row("CPU time of the machine without the indexer", name, "alone", "cpu_seconds"),
-            Row("The same if the image has an index", name, "indexed", "cpu_seconds"),
-            Row("Traffic until the program is ready, if the image has an index", name, "indexed", "received_bytes", MIB),
-            Row("The same with a trace too", name, "traced", "received_bytes", MIB),
-            Row("Until the index exists", name, "index"),
-            Row("Second node", name, "second"),
-            Row("CPU time of the machine for that start", name, "second", "cpu_seconds"),
-            *by_role(name, "second", "agent", "gate", "peers", "others"),
-            Row("Until it has every chunk", name, "resident"),
-            Row("Until it has verified the whole image", name, "complete"),
-            Row("A neighbor's fsync meanwhile, p99", name, "second", "fsync_p99_seconds", MILLISECONDS),
-            Row("Its longest fsync", name, "second", "fsync_longest_seconds", MILLISECONDS),
-            Row("Registry traffic for both nodes", name, "costs", "copies", COPIES),
-            Row("Registry traffic for three nodes at once", name, "together", "copies", COPIES),
-            Row("Peak memory: agent", name, "costs", "agent_bytes", MIB),
-            Row("Peak memory: chunkgate and chunksnap", name, "costs", "gate_bytes", MIB),
-            Row("Peak memory: indexer", name, "costs", "indexer_bytes", MIB),
-        ]
+    def size(self) -> str:
+        """Of the compressed image."""
+        sizes = [row.text() for engine in CLOUD_ENGINES if (row := Row("", self.section(engine), "first", "image_bytes", MIB)).values()]
+        return sizes[0] if sizes else ""
 
 
-PYTHON = CloudCase("Python", "python")
+# By the name of their sample.
+STARTS = {"second": "Later node", "traced": "First node, index and trace", "indexed": "First node, index", "first": "First node, no index",
+          "together": "Three nodes at once"}
+# By the prefix of their keys, from roles.py.
+ROLES = {"agent": "Agent", "gate": "chunkgate, chunksnap", "peers": "Peer", "indexer": "Indexer", "registry": "Registry", "others": "Rest"}
 TORCH = CloudCase("PyTorch", "torch")
-TORCH_ON_CLOUD_DISK = CloudCase("PyTorch, cloud disk", "torch", has_cloud_disk=True)
-NODE, JVM = CloudCase("Node.js", "node"), CloudCase("JVM", "jvm")
-# Images that chunkd was not tuned to.
-FURTHER_CASES = [CloudCase(title + (", Docker" if uses_docker else ""), image, uses_docker=uses_docker)
-                 for image, title in {"static": "A static program", "database": "PostgreSQL", "layered": "Flask in 40 layers"}.items()
-                 for uses_docker in (False, True)]
-CLOUD_CASES = [NODE, JVM, PYTHON, TORCH, TORCH_ON_CLOUD_DISK, *FURTHER_CASES]
+TORCH_ON_CLOUD_DISK = CloudCase("PyTorch on a cloud disk", "torch", has_cloud_disk=True)
+PYTHON, JVM, NODE = (CloudCase(IMAGES[image], image) for image in ("python", "jvm", "node"))
 # The README's starts.
-HEADLINES = {"PyTorch with CUDA (3 GB)": TORCH, "Python with SciPy": PYTHON, "a JVM": JVM, "Node.js": NODE}
+HEADLINES = {"PyTorch with CUDA": TORCH, "Python with SciPy": PYTHON, "Java with Tomcat": JVM, "Node.js with Express": NODE}
+FURTHER_CASES = [TORCH_ON_CLOUD_DISK, *(
+    CloudCase(title + (" by Docker" if uses_docker else ""), image, uses_docker=uses_docker)
+    for image, title in {"static": "A static program", "database": "PostgreSQL", "layered": "Flask in 40 layers"}.items()
+    for uses_docker in (False, True))]
+CLOUD_CASES = [*HEADLINES.values(), *FURTHER_CASES]
 CLOUD_ENGINES = ["fanotify", "loop"]
+CPU = [replace(row, title=f"CPU time for {row.title}", key="cpu_seconds")
+       for case in (TORCH, NODE) for row in (case.start("second"), case.start("first"))]
 
-
-def copies(title: str, sample: str) -> Row:
-    return Row(title, "eight-nodes", sample, "copies", COPIES)
-
-
-def builds(name: str) -> str:
-    """How much of the history a section has played."""
-    return f"{min(Row('', name, 'month', 'builds').values(), default=100)} builds"
-
-
-def traffic(title: str, name: str, key: str = "copies") -> Row:
-    return Row(f"Registry traffic for {builds(name)}, {title}", name, "month", key, COPIES)
-
-
-def safety(name: str) -> list[Row]:
-    """Of a history with nights."""
-    return [failures(name), Row("Requests without access", name, "month", "requests_without_access", COUNT),
-            Row("Those that succeed", name, "month", "granted_without_access", COUNT)]
-
-
-def failures(name: str) -> Row:
-    return Row("Failed pulls, failed reads and wrong files", name, "month", "failures", COUNT)
-
-
-SLOW_LINKS = Row("Python from a peer, when every link has 200 Mbit/s", "slow-links", "later")
-BUILDS = [Row(f"Eight steps on a base of 30,000 files, `{engine}`", "builds", engine) for engine in CLOUD_ENGINES]
-EIGHT_NODES = [copies("Indexed, registry at 50 ms", "distant"), copies("Indexed, registry nearby", "near"),
-               copies("No index, registry at 50 ms", "unindexed")]
-MODELS = [Row("First node, from the Hub", "model", "first"), Row("Later node, from a peer", "model", "later"),
-          *(Row(f"{size} in five shards, until it is verified", "large-model", size) for size in ("2 GB", "20 GB"))]
-MODEL_SIZES = {"model-90mb": "90 MB", "model-20gb": "20 GB"}
-INTERFACES = [Row(f"{size} by {way}, {title}, until it is read", name, f"{interface} {node}")
-              for name, size in MODEL_SIZES.items()
-              for interface, way in {"mount": "`mount`", "volume": "a volume", "service": "the Hub service"}.items()
-              for node, title in {"first": "from the Hub", "later": "from a peer"}.items()]
-LARGE_MODELS = [
-    Row("Traffic from the Hub for 20 GB, with five agent kills and a two-minute outage", "large-model", "disturbed", "copies",
-        FINE_COPIES),
-    Row("`resolve` calls per file, with URLs that are bound to a range", "large-model", "20 GB", "calls", COUNT),
-    Row("Peak memory of the daemons for 20 GB", "large-model", "memory", "peak_bytes", MIB),
-    Row("The same for 20 GB from a bucket", "bucket-memory", "memory", "peak_bytes", MIB),
-    Row("Traffic from the Hub when eight nodes run `from_pretrained` at once", "hub-service", "eight", "copies", FINE_COPIES),
+# Benchmarks/run-kubernetes measures all of these.
+NEW_NODES = [Row(f"New Kubernetes node {title}", "new-nodes", way) for way, title in {
+    "node-image-taint": "with the startup taint, from a node image", "taint": "with the startup taint",
+    "preloaded": "with the startup taint and 70 images", "node-image": "from a node image", "neither": "without the startup taint"}.items()]
+OTHER_STARTS = [
+    Row("Python from a peer, on links of 200 Mbit/s", "slow-links", "later"),
+    *(row for row in NEW_NODES if row.sample in ("taint", "neither")),
+    Row("Mirror-only mode: PyTorch from a peer, on a cloud disk", "mirror-torch", "second"),
 ]
-BUCKET_STORES = {"buckets": "SeaweedFS", "buckets-minio": "MinIO"}
-BUCKET_RIVALS = {"kserve": "KServe", "runai": "Run:ai"}
-BUCKETS = [
-    *(Row(f"{title} with {store}, beside {rival}", section, f"{sample} {name}")
-      for section, store in BUCKET_STORES.items()
-      for sample, title in {"first": "First node", "later": "Later node", "eight": "Eight new nodes at once"}.items()
-      for name, rival in BUCKET_RIVALS.items()),
-    *(Row(f"Traffic from {store} for eight nodes, beside KServe", section, "eight kserve", "copies", COPIES)
-      for section, store in BUCKET_STORES.items()),
-    *(Row(f"Traffic from MinIO for four nodes, with 3 s of SlowDown, beside {rival}", "buckets-slowdown", name, "copies", COPIES)
-      for name, rival in BUCKET_RIVALS.items()),
-    Row("Traffic from the bucket for a second mount on a node, beside KServe", "buckets", "second pod kserve", "bytes", MIB),
-]
-READS = [
-    Row("Complete image: read every file from disk", "reads", "complete"),
-    Row("Complete image: stat and open one file, cached", "reads", "open", "microseconds", MICROSECONDS),
-    Row("Incomplete image: random 4 KiB read from disk", "reads", "incomplete", "microseconds", MICROSECONDS),
-]
-EIGHT_SERVICES = Row("Page cache, eight services on one base", "page-cache", "complete fanotify", "bytes", MIB)
-FROM_A_PEER = Row("Traffic from a peer in another zone", "costs", "from a peer", "received_bytes", MIB)
-COSTS = [
-    FROM_A_PEER,
-    Row("Disk space for the image", "costs", "image", "disk_bytes", MIB),
-    Row("Rebuilt layer: disk space", "costs", "rebuilt", "disk_bytes", MIB),
-    Row("Rebuilt layer: traffic", "costs", "rebuilt", "received_bytes", MIB),
-]
-DELTAS = [
-    Row(title, "deltas", sample, "copies", FINE_COPIES)
-    for title, sample in [("The same wheels installed again", "wheels-again"), ("Ten Debian packages updated", "debian-updated"),
-                          ("Patch releases of eight wheels", "wheels-patched"),
-                          ("The same wheels, no index, four nodes prefetch at once", "rollout")]
-]
-THROUGHPUT = [
-    *(Row(f"512 MiB at 50 ms, by {way}", "large-file", sample)
-      for way, sample in [("read(2)", "read"), ("mmap", "mmap"), ("16 threads", "threads")]),
-    Row("The same by `chunkctl prefetch`", "large-file", "prefetch"),
-    Row("CPU per GiB apart from hashing", "cpu", "read", "without_hash"),
-    Row("512 MiB of incompressible data from a peer", "incompressible", "read"),
-    Row("A layer in parallel ranges through the mirror", "mirror", "ranges"),
-]
-DAEMONS = [
-    Row("Memory, idle", "idle", "idle", "rss_bytes", MIB),
-    Row("CPU, idle, of one core", "idle", "idle", "cpu_percent", PERCENT),
-    Row("Idle traffic per node, 10,000 simulated nodes", "gossip", "idle", "bytes_per_second", RATE),
-    Row("Their memory for members and content", "gossip", "idle", "memory_bytes", MIB),
-]
-MONTH = traffic("per layer that no running node had", "fleet")
-FLEET = [
+
+
+def history(title: str, name: str, rival: str = "containerd", computed: str = "plain_bytes") -> Row:
+    builds = min(Row("", name, "month", "builds").values(), default=0)
+    return Row(title.format(builds=f"{builds} builds"), name, "month", "registry_bytes", MIB, rival, computed)
+
+
+def beside_best_rival(title: str, name: str, sample: str, key: str = "seconds", unit: Unit = SECONDS) -> Row:
+    rivals = {"kserve": "KServe", "runai": "Run:ai"}
+    found = [Row(title, name, f"{sample} {suffix}".strip(), key, unit, rival) for suffix, rival in rivals.items()]
+    return min(found, key=lambda row: row.median("baseline") if row.values("baseline") else math.inf)
+
+
+MONTH = history("Registry traffic for a month of {builds}", "fleet")
+REBUILT = Row("Download of a rebuilt layer with the same libraries", "costs", "rebuilt", "received_bytes", MIB, "containerd")
+TRAFFIC = [
     MONTH,
-    failures("fleet"),
-    Row("First start of a new build on an empty node", "fleet-start", "first start"),
-    Row("Registry traffic, 1,000 simulated nodes", "simulated-fleet", "simulated", "registry copies", COPIES),
-]
-MIRROR_TORCH = Row("PyTorch from a peer, cloud disk", "mirror-torch", "second")
-MIRROR_ONLY = [
-    traffic("per layer that no running node had", "fleet-mirror"),
-    failures("fleet-mirror"),
-    Row("Registry traffic when eight nodes pull a layer that takes two minutes", "mirror-slow-layer", "eight", "copies", COPIES),
-    MIRROR_TORCH,
-    Row("Registry traffic for that pull", "mirror-torch", "second", "copies", COPIES),
-    Row("The same pull, where containerd discards its layers", "mirror-torch-discarded", "second"),
-    Row("Memory of the agent, idle", "mirror-torch", "memory", "idle_bytes", MIB),
-    Row("Its peak, on the node that needed more", "mirror-torch", "memory", "peak_bytes", MIB),
-    Row("Peak memory of the relay", "mirror-torch", "memory", "relay_bytes", MIB),
-]
-RETAINED = traffic("with a full budget", "fleet-retained")
-AMPLE = traffic("with a budget that never fills", "fleet-ample")
-OF_BEST = Row("That traffic ÷ the least possible", "fleet-retained", "month", "of_best", Unit("", 1, 2))
-MORNINGS = Row("Morning starts of a current build that need no layer from the registry", "fleet-retained", "month",
-               "from_holders_percent", Unit("%", 1, 0))
-UNRETAINED = traffic("without retention", "fleet-nights")
-UNRETAINED_FLOOR = traffic("the least possible without retention (computed)", "fleet-retained", "unretained_copies")
-RETENTION = [
-    UNRETAINED, UNRETAINED_FLOOR, traffic("the least possible with a full budget (computed)", "fleet-retained", "best_copies"),
-    RETAINED, OF_BEST, MORNINGS, *safety("fleet-retained"),
-    traffic("the least possible with half that budget (computed)", "fleet-tight", "best_copies"),
-    traffic("with half that budget", "fleet-tight"), replace(OF_BEST, section="fleet-tight"), replace(MORNINGS, section="fleet-tight"),
-    *safety("fleet-tight"),
-    AMPLE, replace(MORNINGS, section="fleet-ample"), *safety("fleet-ample"),
-    Row("Disk space on the holders, per retained byte", "fleet-ample", "month", "stored_copies", COPIES),
-    Row("PyTorch after `chunkctl retain --wait`", "retained-torch", "prepared"),
-    Row("PyTorch on the first node of the morning", "retained-torch", "morning"),
-]
-LARGE_LAYERS = [
-    Row("Registry traffic for a 4 GiB zstd layer on four nodes", "large-zstd", "zstd", "copies", COPIES),
-    Row("Peak memory of one node and the indexer for a 20 GiB gzip layer", "large-memory", "memory", "peak_bytes", MIB),
-]
-PEER_FAULTS = [
-    Row("A later mount beside a peer that has the image but drops large packets", "peer-faults", "large-packets"),
-    Row("Bytes from the registry in the minute after a firewall forgets all connections", "peer-faults", "firewall", "percent", PERCENT),
-    Row("Of a node's eight images, those from the registry after its clock was corrected", "peer-faults", "clock", "images", COUNT),
-    *(Row(f"Read of 64 MiB that only a peer at 8 Mbit/s has, {kind} image", "peer-faults", f"slow-{kind}")
-      for kind in ("native", "indexed")),
-    *(Row(f"Registry traffic for eight nodes in two distant zones, {kind} image", "lossy-zones", f"zones-{kind}", "copies", COPIES)
-      for kind in ("native", "indexed")),
-]
-NEW_NODES = [
-    Row(title, "new-nodes", sample)
-    for title, sample in [("Node image and startup taint", "node-image-taint"), ("Startup taint", "taint"),
-                          ("Startup taint, 70 images on the node", "preloaded"), ("Node image without the taint", "node-image"),
-                          ("Neither", "neither")]
+    history("That month in mirror-only mode, {builds}", "fleet-mirror"),
+    history("Workers scale to zero every night, {builds}, with retention", "fleet-retained"),
+    replace(history("Retention with half that budget, {builds}", "fleet-tight", "the best possible choice", "best_copies"),
+            key="copies", unit=COPIES),
+    Row("Eight nodes start Node.js at once, without an index", "eight-nodes", "unindexed", "copies", COPIES, "containerd"),
+    REBUILT,
+    Row("Download of a layer with patch releases of eight wheels", "deltas", "wheels-patched", "copies", COPIES, "containerd"),
 ]
 
+MODEL_SIZES = {"model-90mb": "90 MB", "model-20gb": "20 GB"}
+INTERFACES = {"mount": "`mount`", "volume": "a volume", "service": "the Hub service"}
+# The rows of a later node and of the first one, by the model and its interface.
+MODELS = {
+    title: [Row(f"A model of {title}: {node} node", name, f"{prefix}{node}", rival="`hf download`") for node in ("later", "first")]
+    for title, name, prefix in [
+        ("1 GB by `mount`", "model", ""),
+        *((f"{size} by {way}", name, f"{interface} ") for name, size in MODEL_SIZES.items() for interface, way in INTERFACES.items())]}
+# The rows of a later node, the first one and eight at once, by the store.
+BUCKETS = {
+    store: [beside_best_rival(f"A model of 4 GB from {store}: {nodes}", name, sample)
+            for sample, nodes in {"later": "later node", "first": "first node", "eight": "eight nodes at once"}.items()]
+    for name, store in {"buckets": "SeaweedFS", "buckets-minio": "MinIO"}.items()}
+THROTTLED = [beside_best_rival("Traffic from MinIO for four nodes, with 3 s of `SlowDown`", "buckets-slowdown", "", "copies", COPIES)]
 
-def registry_copies(row: Row) -> Row:
-    """Of one of NEW_NODES."""
-    return replace(row, key="copies", unit=FINE_COPIES)
+COSTS = [
+    Row("Disk space for the Python image", "costs", "image", "disk_bytes", MIB, "overlayfs"),
+    Row("Memory of the idle daemons, in addition to containerd's", "idle", "idle", "rss_bytes", MIB, "containerd"),
+    Row("Random read of 4 KiB from disk, until the image is complete", "reads", "incomplete", "microseconds", MICROSECONDS, "overlayfs"),
+    Row("Cold read of 512 MiB from a registry at 50 ms", "large-file", "read", rival="a minimal C program"),
+    Row("Docker build of eight steps on a base of 30,000 files", "builds", "fanotify", rival="overlayfs"),
+]
 
-
-def failed_pulls(row: Row) -> Row:
-    return replace(row, key="failed_pulls", unit=COUNT)
-
-
-# By the name of its block in docs/performance.md: the headings of the two sides, and the rows.
-MAIN_TABLES = {
-    "slow-links": ("chunkd", "containerd", [SLOW_LINKS]),
-    "builds": ("chunkd", "overlayfs", BUILDS),
-    "models": ("chunkd", "`hf download`", MODELS + INTERFACES),
-    "buckets": ("chunkd", "Without chunkd", BUCKETS),
-    "costs": ("chunkd", "overlayfs", COSTS),
-}
-# The same for docs/reference/results.md.
-FURTHER_TABLES = {
-    "nodes": ("chunkd", "overlayfs", EIGHT_NODES),
-    "fleet": ("chunkd", "containerd", FLEET),
-    "mirror-only": ("chunkd", "containerd alone", MIRROR_ONLY),
-    "retention": ("chunkd", "containerd alone", RETENTION),
-    "holders": ("Four holders", "One holder", [Row("Mount and read a 1 GB model", "retained-model", "read")]),
-    "large-layers": ("chunkd", "With 2 GiB", LARGE_LAYERS),
-    "peer-faults": ("With the fault", "Without it", PEER_FAULTS),
-    "large-models": ("chunkd", "With 2 GB", LARGE_MODELS),
-    "reads": ("chunkd", "overlayfs", READS),
-    "deltas": ("chunkd", "Plain pulls", DELTAS),
-    "throughput": ("chunkd", "Baseline", THROUGHPUT),
-    "daemons": ("chunkd", "containerd", DAEMONS),
-}
+# Every comparison with a real alternative, in groups of similar results. The README names the worst loss of each group.
+COMPARISONS = [
+    *([case.start(sample, engine) for case in CLOUD_CASES for engine in CLOUD_ENGINES] for sample in STARTS),
+    *([row] for row in OTHER_STARTS),
+    [row for found in MODELS.values() for row in found],
+    [row for found in BUCKETS.values() for row in found],
+    [row for row in TRAFFIC + THROTTLED if row.section != "fleet-tight"],
+    CPU,
+    *([row] for row in COSTS if row.section != "large-file"),
+]
+SECTIONS = sorted({row.section for found in [*COMPARISONS, TRAFFIC, COSTS] for row in found})
