@@ -28,8 +28,8 @@ package struct ContainerPullReply: Codable, Equatable, Sendable {
     package init(outcome: PullOutcome) { self.outcome = outcome }
 }
 
-/// How a pull for containers ended: docs/internals/formats/snapshots.md. chunksnap treats a value that it does not know
-/// as `undecided`.
+/// How a pull for containers ended: docs/internals/formats/containerd.md. chunksnap treats a value that it does not
+/// know as `undecided`.
 package enum PullOutcome: String, Codable, CaseIterable, Sendable {
     case mounted
     /// containerd downloads and unpacks the image.

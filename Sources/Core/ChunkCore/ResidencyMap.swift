@@ -1,4 +1,4 @@
-/// The record of which chunks of a blob are on disk: docs/internals/formats/map.md.
+/// The record of which chunks of a blob are on disk: docs/internals/formats/store.md, "Residency map".
 ///
 /// The file has two banks, written in turn; the valid one with the higher sequence number is the map. A torn or flipped
 /// bank is not valid (CRC-32C), so a reader falls back to the other, which is older. So the map on disk may be behind

@@ -1,4 +1,4 @@
-/// The rule by which repositories share a bounded pool: docs/internals/fairness.md.
+/// The rule by which repositories share a bounded pool: docs/internals/scheduler.md, "Fairness".
 package enum FairShare {
     /// Whether a requester gets another slot: only while it holds fewer than are free. So it takes at most half of a
     /// pool, and the last slot goes to a requester that has none.

@@ -1,4 +1,4 @@
-/// Decides when a pull may return: docs/internals/scheduler.md, "The wait for a start". A value.
+/// Decides when a pull may return. A value.
 ///
 /// The pull downloads in rounds. A round has the same fraction of what the start needs of each blob, so its duration
 /// predicts the whole wait, whichever sources the blobs have and whoever else uses the link.

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// The chunks of an image in the order a workload first read them: docs/internals/formats/trace.md.
+/// The chunks of an image in the order a workload first read them: docs/internals/formats/image.md, "Access traces".
 ///
 /// A trace always has one to `maxRuns` runs, each within its blob, and no chunk twice. `check` tells whether it belongs
 /// to a given image. Value type, safe on any thread.

@@ -1,7 +1,7 @@
 import ChunkCore
 
-/// The rules for access traces that nodes record by themselves and pass to each other:
-/// docs/internals/formats/trace.md, "Learned traces".
+/// The rules for access traces that nodes record by themselves and pass to each other: docs/internals/formats/image.md,
+/// "Learned traces".
 package struct LearnedTrace: Sendable {
     /// Limit of chunks, and therefore of runs.
     package static let maxChunks: Int = 8192

@@ -1,7 +1,7 @@
 import ChunkCore
 
-/// A checked request to the mirror endpoint: docs/internals/formats/mirror.md. A request that breaks the grammar, or names a
-/// registry that is not in the list, is refused. Value type, safe on any thread.
+/// A checked request to the mirror endpoint: docs/internals/formats/containerd.md, "The mirror". A request that breaks
+/// the grammar, or names a registry that is not in the list, is refused. Value type, safe on any thread.
 package struct MirrorRequest: Hashable, Sendable {
     package enum Subject: Hashable, Sendable {
         /// `/v2/`, which asks whether this is a registry.

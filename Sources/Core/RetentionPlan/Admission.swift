@@ -1,7 +1,7 @@
 import ChunkCore
 
 /// Decides which images fit into the budgets, and which of their layers get a second copy
-/// (docs/internals/formats/placement.md, "Which images are retained").
+/// (docs/internals/formats/cluster.md, "Which images are retained").
 struct Admission {
     struct Decision {
         /// The index of the image.

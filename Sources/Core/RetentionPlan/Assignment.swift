@@ -1,8 +1,7 @@
 import ChunkCore
 import Gossip
 
-/// Which holders have or download each segment, and how full that makes them
-/// (docs/internals/formats/placement.md, "Which holder gets a copy").
+/// Which holders have or download each segment, and how full that makes them.
 struct Assignment {
     struct Site {
         let holder: RetentionHolder

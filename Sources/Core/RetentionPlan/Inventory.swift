@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// All that a holder tells other nodes about its share (docs/internals/formats/placement.md, "Inventory").
+/// All that a holder tells other nodes about its share (docs/internals/formats/cluster.md, "Inventory").
 package struct Inventory: Equatable, Sendable {
     package static let maxLayers = 4_096
     static let maxImages = 1_536

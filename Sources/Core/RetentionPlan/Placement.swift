@@ -3,7 +3,7 @@ import ChunkCore
 /// Which images are retained, which holders download the copies that are missing, and what makes room for them.
 ///
 /// All holders that see the same inventories compute the same placement. The rules are part of the protocol
-/// (docs/internals/formats/placement.md).
+/// (docs/internals/formats/cluster.md, "Holders").
 struct Placement {
     struct Ranked {
         let candidate: CandidateImage

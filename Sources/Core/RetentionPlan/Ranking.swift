@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// Orders images by their use (docs/internals/formats/placement.md, "Which images are retained").
+/// Orders images by their use (docs/internals/formats/cluster.md, "Which images are retained").
 enum Ranking {
     /// A repository that nobody has used for so long before the latest use wants no room.
     static let abandonedSeconds: UInt64 = 14 * 86_400

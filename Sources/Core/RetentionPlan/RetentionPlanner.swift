@@ -1,9 +1,12 @@
 import ChunkCore
 
-/// Decides what one holder downloads and deletes (docs/internals/formats/placement.md).
+/// Decides what one holder downloads and deletes (docs/internals/formats/cluster.md, "Holders").
 ///
 /// A value without clock or I/O; `now` is any monotonic clock. A plan is derived from the holdings alone, so an action
 /// that failed or was skipped is simply part of the next plan.
+///
+/// Data is lost if a second holder vanishes before the repair has ended. A draining holder avoids that, since it
+/// reports when others have its share.
 package struct RetentionPlanner: Sendable {
     /// What this holder tells other nodes, as of the last plan.
     package private(set) var inventory: Inventory?

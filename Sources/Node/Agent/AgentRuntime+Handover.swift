@@ -3,7 +3,6 @@ import ImageState
 import Images
 import Logging
 
-// docs/internals/formats/holders.md, "Draining".
 extension AgentRuntime {
     /// The part of the grace period that is kept for notifying the peers and ending their downloads.
     private static let stopTime: Duration = .seconds(5)

@@ -5,7 +5,7 @@ import LinuxSystem
 import Logging
 import Synchronization
 
-/// Has chunkgate keep our ports from other users while chunkd restarts: docs/internals/architecture.md, "Ports".
+/// Has chunkgate keep our ports from other users while chunkd restarts: docs/internals/access.md, "Ports".
 final class PortRetainer: Sendable {
     private let ports: [ServedPort]
     private let gate: GateClient

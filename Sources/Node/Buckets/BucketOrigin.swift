@@ -4,7 +4,7 @@ import Logging
 import OCISpec
 import RegistryClient
 
-/// S3 and compatible stores as an origin of models: docs/internals/formats/buckets.md. Thread-safe.
+/// S3 and compatible stores as an origin of models: docs/internals/formats/models.md, "Buckets". Thread-safe.
 package final class BucketOrigin: OriginService {
     package struct Configuration: Sendable {
         let endpoints: [BucketEndpoint]

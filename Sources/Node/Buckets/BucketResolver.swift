@@ -4,7 +4,7 @@ import Integrity
 import OCISpec
 import RegistryClient
 
-/// Turns the objects below a prefix into a manifest: docs/internals/formats/buckets.md, "Requests".
+/// Turns the objects below a prefix into a manifest.
 struct BucketResolver: Sendable {
     /// The annotation with the bucket and the part of the keys that the files' paths lack.
     static let folderAnnotation: String = "dev.chunkd.bucket.folder"

@@ -1,6 +1,6 @@
 internal import GRDB
 
-/// The tables: docs/internals/formats/catalogue.md. Migrations are only ever added.
+/// The tables: docs/internals/formats/store.md, "The catalogue". Migrations are only ever added.
 enum Schema {
     static var migrator: DatabaseMigrator {
         var migrator = DatabaseMigrator()

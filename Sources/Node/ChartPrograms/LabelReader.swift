@@ -9,6 +9,9 @@ import LinuxSystem
 /// On a mirror-only node, it also lists the images from before this pod in the file CONTAINERD_IMAGES, and
 /// tells the container `later-hosts` the version of the runtime. If HOLDER_LABEL and HOLDER_VALUES describe a pool of
 /// holders, it checks every ten minutes whether the node is in that pool too.
+///
+/// The images come from the Node's status. The only complete sources, containerd's socket and database, would also
+/// reveal every container's secrets.
 struct LabelReader: Sendable {
     private static let listFile: String = "/etc/chunkd/preheat/images.yaml"
     private static let labelsFile: String = "/run/labels/labels"

@@ -51,7 +51,8 @@ package protocol ControlService: Sendable {
     func faults() async throws -> FaultsReply
     /// The recent events on this node.
     func events(_ request: EventsRequest) async throws -> EventsReply
-    /// The spans of the work for chunks that a reader or a peer waited for: docs/internals/formats/spans.md.
+    /// The spans of the work for chunks that a reader or a peer waited for: docs/internals/formats/peer-protocol.md,
+    /// "Spans".
     func spans(_ request: SpansRequest) async throws -> SpansReply
     /// The sources that would be asked for the chunks of an image or a blob, or for one chunk, and the reasons.
     func explain(_ request: ExplainRequest) async throws -> ExplainReply

@@ -50,7 +50,7 @@ package enum SpanValue: Codable, Equatable, Sendable, CustomStringConvertible {
     }
 }
 
-/// One span: docs/internals/formats/spans.md.
+/// One span: docs/internals/formats/peer-protocol.md, "Spans".
 package struct SpanRecord: Codable, Equatable, Sendable {
     /// The kind of a span: a whole task or one of its parts. Closed set. A name of a newer chunkd is read as `other`.
     package enum Name: String, Codable, CaseIterable, Sendable {

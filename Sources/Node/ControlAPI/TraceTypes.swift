@@ -12,7 +12,7 @@ package struct TraceRequest: Codable, Equatable, Sendable {
 package struct TraceReply: Codable, Equatable, Sendable {
     package var reference: String
     package var manifestDigest: Digest
-    /// The trace itself: docs/internals/formats/trace.md.
+    /// The trace itself: docs/internals/formats/image.md#access-traces.
     package var trace: String
     package var chunks: UInt64
     /// Raw bytes of these chunks.

@@ -6,7 +6,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Passes the pieces of a download to clients as they arrive: docs/internals/formats/mirror.md, "Streaming". Thread-safe.
+/// Passes the pieces of a download to clients as they arrive. Thread-safe.
 ///
 /// The clients verify the blob themselves. The last piece waits until this node has verified it too. A piece that the
 /// spool has not written stays in memory until a client has taken it, and the download waits for that.

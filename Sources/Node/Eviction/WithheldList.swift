@@ -3,8 +3,8 @@ import Foundation
 import Glibc
 import LinuxSystem
 
-/// The file that lists the private images that this node only retains: docs/internals/access.md, "The marker". Its calls
-/// block.
+/// The file that lists the private images that this node only retains: docs/internals/access.md, "Withheld images". Its
+/// calls block.
 struct WithheldList: Sendable {
     private let path: String
 

@@ -8,7 +8,7 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The cluster store".
+/// An indexer that receives layers from nodes and serves their indexes: docs/internals/formats/lazy.md, "The indexer".
 /// It never opens a connection. Thread-safe.
 package final class ClusterIndexer: Sendable {
     package enum Event: Equatable, Sendable {

@@ -3,8 +3,8 @@ import Integrity
 import LinuxSystem
 import OCISpec
 
-/// The messages between nodes and an indexer that keeps the cluster's indexes: docs/internals/formats/lazy.md, "The cluster
-/// store".
+/// The messages between nodes and an indexer that keeps the cluster's indexes: docs/internals/formats/lazy.md,
+/// "The indexer".
 package enum IndexProtocol {
     static let lookupPath: String = "/v1/index-lookups"
     static let partPath: String = "/v1/index-parts"

@@ -14,7 +14,7 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-// Streams blobs from peers and registries: docs/internals/formats/mirror.md, "Streaming".
+// Streams blobs from peers and registries.
 extension MirrorService {
     /// What a download needs to know of the request that begins it.
     struct BlobRequest: Sendable {

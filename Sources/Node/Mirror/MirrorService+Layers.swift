@@ -9,7 +9,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-// Shares layers with peers and with this node's pulls: docs/internals/formats/mirror.md, "Among peers".
+// Shares layers with peers and with this node's pulls.
 extension MirrorService: LocalBlobs {
     /// Limit of the wait for a layer's sample.
     private static let timeout: Duration = .seconds(10)

@@ -17,7 +17,7 @@ package struct MirrorOutages: Sendable {
     }
 }
 
-// docs/internals/formats/mirror.md, "Registry outages".
+// docs/internals/formats/store.md, "Public manifests".
 extension MirrorService {
     /// Answers with a public manifest from the cluster. Nil if the error is no outage, or no node knows the reference.
     func fallbackAnswer(for reference: Reference, _ access: MirrorAccess, after error: RegistryError) async

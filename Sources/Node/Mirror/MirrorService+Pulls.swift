@@ -36,7 +36,8 @@ package struct MirrorObserver: Sendable {
     ) { (self.isNew, self.notify, self.onConfigRequest) = (isNew, notify, onConfigRequest) }
 }
 
-// docs/internals/formats/mirror.md, "Tags" and "Other mirrors".
+// A pull by tag of an image that containerd has makes only one request, a HEAD for the tag. If a registry has other
+// hosts, their answer proves nothing, so the registry itself is asked for its consent.
 extension MirrorService {
     struct EarlyManifest: Hashable {
         let access: Digest

@@ -12,7 +12,8 @@ import RegistryClient
 import Synchronization
 import Telemetry
 
-/// Answers containerd's requests for OCI images: docs/internals/formats/mirror.md. Thread-safe; never blocks.
+/// Answers containerd's requests for OCI images: docs/internals/formats/containerd.md, "The mirror". Thread-safe; never
+/// blocks.
 ///
 /// The mirror refuses at once what it cannot do, and containerd goes on to the registry. Only a member that forges
 /// pieces can make a pull fail, once.

@@ -1,6 +1,6 @@
 import HTTPServing
 
-/// Asks containerd for a pull's credentials without requiring any: docs/internals/formats/mirror.md, "Credentials".
+/// Asks containerd for a pull's credentials without requiring any: docs/internals/formats/containerd.md, "Credentials".
 ///
 /// After a Basic challenge, a pull that has none leaves the mirror. After a Bearer challenge it fetches a token in any
 /// case. The token is the Basic credentials of that request, so nothing is stored and it grants nothing.

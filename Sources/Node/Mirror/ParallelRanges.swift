@@ -1,4 +1,4 @@
-/// Keeps containerd from dividing a layer into parallel ranges: docs/internals/formats/mirror.md, "Streaming".
+/// Keeps containerd from dividing a layer into parallel ranges.
 ///
 /// It sends all ranges to the host that has answered the first, and fails the pull if one of them fails. It divides no
 /// response of unknown length, and resumes such a response at its next host. A layer arrives at the mirror in order

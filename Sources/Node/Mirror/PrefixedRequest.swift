@@ -1,7 +1,7 @@
 import OCISpec
 
 /// A request that names its registry in the path, as in `/v2/registry.example_5000/app/manifests/1`, because its client
-/// sends no `ns`: docs/internals/formats/mirror.md. Value type.
+/// sends no `ns`: docs/internals/formats/containerd.md, "The mirror". Value type.
 package struct PrefixedRequest: Equatable, Sendable {
     package enum Subject: Equatable, Sendable {
         /// A manifest by tag or by digest.

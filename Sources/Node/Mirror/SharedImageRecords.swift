@@ -3,8 +3,9 @@ import Glibc
 import Integrity
 import LinuxSystem
 
-/// The OCI images that are shared with peers, kept over restarts: docs/internals/formats/mirror.md, "On disk". Without them
-/// the blobs on disk would belong to no image until it is pulled again. Thread-safe; every call blocks on the disk.
+/// The OCI images that are shared with peers, kept over restarts: docs/internals/formats/store.md,
+/// "The mirror's cache". Without them the blobs on disk would belong to no image until it is pulled again. Thread-safe;
+/// every call blocks on the disk.
 package struct SharedImageRecords: Sendable {
     package struct Record: Sendable, Equatable {
         /// `HOST[:PORT]/REPOSITORY` that it was pulled from.

@@ -6,7 +6,7 @@ import LayerPulls
 import OCISpec
 import RegistryClient
 
-/// Finds access traces: docs/internals/formats/trace.md, "In a registry".
+/// Finds access traces: docs/internals/formats/image.md, "In a registry".
 package struct TraceFinder: Sendable {
     private typealias Answer = (trace: AccessTrace?, validFor: Duration)
 

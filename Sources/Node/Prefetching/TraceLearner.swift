@@ -10,7 +10,7 @@ import LayerPulls
 import Logging
 import OCISpec
 
-/// Records the start of each new image, and keeps the result for peers: docs/internals/formats/trace.md,
+/// Records the start of each new image, and keeps the result for peers: docs/internals/formats/image.md,
 /// "Learned traces".
 @ImageActor
 package final class TraceLearner {

@@ -23,8 +23,8 @@ package struct FoundTraces: Sendable {
 
 package typealias TraceLookup = Task<FoundTraces, Never>
 
-/// Replays access traces: docs/internals/formats/trace.md. Replays always run in the background, and a mount never waits for
-/// them. If a trace cannot be fetched, its chunks only lose their head start.
+/// Replays access traces: docs/internals/formats/image.md, "Access traces". Replays always run in the background, and a
+/// mount never waits for them. If a trace cannot be fetched, its chunks only lose their head start.
 @ImageActor
 package final class TraceReplayer {
     /// Limit of the time to find and fetch a trace.

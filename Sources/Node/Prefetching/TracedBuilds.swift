@@ -10,8 +10,9 @@ import Logging
 import OCISpec
 import RegistryClient
 
-/// Tells peers which build of a repository has a learned trace, and finds theirs: docs/internals/formats/trace.md,
-/// "Earlier builds". Only a digest travels here. The trace still takes that build's key.
+/// Tells peers which build of a repository has a learned trace, and finds theirs:
+/// docs/internals/formats/peer-protocol.md, "Earlier builds". Only a digest travels here. The trace still takes that
+/// build's key.
 @ImageActor
 final class TracedBuilds {
     /// The number of an image's largest layers by which it is found.

@@ -1,6 +1,6 @@
 internal import ChunkCore
 
-/// The layers of OCI images among a snapshot and its ancestors: docs/internals/formats/snapshots.md, "Layers".
+/// The layers of OCI images among a snapshot and its ancestors.
 struct LayerStack {
     /// Nearest first.
     let records: [SnapshotRecord]

@@ -4,7 +4,7 @@ internal import LinuxSystem
 internal import Logging
 
 /// Compares the ledger with chunkgate's directories, either of which may be lost or come from a backup:
-/// docs/internals/formats/snapshots.md, "Seals".
+/// docs/internals/formats/store.md, "Seals".
 struct LedgerAudit {
     private let ledger: SnapshotLedger
     private let host: any SnapshotHost

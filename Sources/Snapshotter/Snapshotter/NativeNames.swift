@@ -2,7 +2,7 @@ internal import ChunkCore
 internal import Concurrency
 internal import LinuxSystem
 
-/// Ties the snapshots of native images to their content: docs/internals/formats/snapshots.md, "Names".
+/// Ties the snapshots of native images to their content: docs/internals/formats/containerd.md, "Names".
 ///
 /// containerd takes a snapshot's name from the image's config, which the image's author wrote, and uses that snapshot
 /// for every image that names it. It verifies only what it unpacks itself. Thread-safe.

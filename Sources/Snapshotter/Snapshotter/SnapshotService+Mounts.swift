@@ -2,7 +2,7 @@ internal import ChunkCore
 internal import Concurrency
 internal import LinuxSystem
 
-/// What a snapshot consists of: docs/internals/formats/snapshots.md, "Mounts".
+/// What a snapshot consists of: docs/internals/formats/containerd.md, "Mounts".
 extension SnapshotService {
     /// Returns the mounts of a snapshot, and makes sure that everything they name exists, also after a reboot.
     func mounts(

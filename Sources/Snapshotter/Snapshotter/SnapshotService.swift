@@ -4,7 +4,7 @@ internal import LinuxSystem
 internal import Logging
 internal import Synchronization
 
-/// containerd's snapshots over chunkd's images: docs/internals/formats/snapshots.md.
+/// containerd's snapshots over chunkd's images: docs/internals/formats/containerd.md.
 ///
 /// A snapshot is a directory, as with containerd's overlayfs; or one layer of an OCI image, with a mount of its own; or
 /// stands for a native image, which is one mount for all of its layers. Thread-safe: each change is one transaction of the ledger, and all

@@ -44,6 +44,8 @@ struct MirrorGuard {
     }
 
     /// chunkgate has a reservation only once the agent has run since the boot.
+    ///
+    /// A socket unit cannot replace this one: it would listen, and make containerd wait.
     private mutating func reserve() {
         do throws(SystemError) { reservation = try address.reserve(for: agent) } catch { reserving.failed(error) }
     }

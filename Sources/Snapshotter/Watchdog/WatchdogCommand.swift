@@ -7,7 +7,7 @@ import MirrorPort
 import Snapshotter
 import Telemetry
 
-/// The command `chunksnap watch`: docs/internals/formats/snapshots.md, "The watchdog".
+/// The command `chunksnap watch`: docs/internals/formats/containerd.md, "The watchdog".
 package struct WatchdogCommand: ParsableCommand {
     package static let configuration = CommandConfiguration(
         commandName: "chunksnap watch", abstract: "Keep containerd pulling images while chunkd is frozen or gone.",

@@ -1,6 +1,6 @@
 internal import SwiftProtobuf
 
-/// What chunksnap tells the installer about a snapshot: docs/internals/formats/snapshots.md, "The inventory".
+/// What chunksnap tells the installer about a snapshot: docs/internals/formats/containerd.md, "The inventory".
 package struct InventoryEntry: Equatable, Sendable {
     package enum State: String, Sendable {
         case writable, readOnly

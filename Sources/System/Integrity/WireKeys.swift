@@ -38,7 +38,7 @@ extension ManifestKey: CustomStringConvertible {
 extension WireID {
     /// The id of a blob in gossip: SHA-256("chunkd blob 1\0" + blob digest + index digest), or HMAC("chunkd blob 2\0" +
     /// the same digests) under `key` for an image that needed credentials. The id covers both digests, because an index
-    /// decides which bytes are a blob's (docs/internals/formats/map.md).
+    /// decides which bytes are a blob's (docs/internals/formats/store.md, "Residency map").
     package static func blob(_ blob: Digest, index: Digest, key: ManifestKey?) -> WireID {
         subject("blob", blob.rawBytes + index.rawBytes, key)
     }

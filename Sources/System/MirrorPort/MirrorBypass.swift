@@ -3,7 +3,7 @@ import Glibc
 import LinuxSystem
 
 /// Takes the mirror out of the `hosts.toml` files of `chunkctl mirror derive`, and puts it back:
-/// docs/internals/formats/mirror.md, "Bypass". Every call blocks on the disk.
+/// docs/internals/formats/containerd.md, "The watchdog". Every call blocks on the disk.
 package struct MirrorBypass: Sendable {
     /// The name of the file whose presence says that the mirror is bypassed. No registry has this name.
     package static let marker = ".bypassed"

@@ -2,8 +2,8 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// Passes the connections of the mirror's port on to the agent's Unix socket, and ends them while the agent is silent:
-/// docs/internals/formats/node.md, "Mirror-only nodes". It parses nothing. Thread-safe.
+/// Passes the connections of the mirror's port on to the agent's Unix socket, and ends them while the agent is silent.
+/// It parses nothing. Thread-safe.
 package final class MirrorRelay: Sendable {
     /// Each has a thread and a buffer: 512 × 128 KiB = 64 MiB.
     private static let maxConnections: Int = 512

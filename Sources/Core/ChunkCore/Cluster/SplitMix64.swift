@@ -13,7 +13,7 @@ package struct SplitMix64: RandomNumberGenerator, Sendable {
     }
 
     /// The generator's finaliser as a hash of one word: every input bit reaches every output bit. It must never change,
-    /// since it is part of the gossip protocol (docs/internals/formats/gossip.md).
+    /// since it is part of the gossip protocol (docs/internals/formats/cluster.md).
     package static func mix(_ input: UInt64) -> UInt64 {
         var value = input &+ 0x9E37_79B9_7F4A_7C15
         value = (value ^ value >> 30) &* 0xBF58_476D_1CE4_E5B9

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// One step on the way of a chunk to a node: docs/internals/formats/spans.md. Value type.
+/// One step on the way of a chunk to a node: docs/internals/formats/peer-protocol.md, "Spans". Value type.
 package struct Span: Equatable, Sendable {
     /// The chunk that a span is about.
     package struct Subject: Equatable, Sendable {
@@ -54,7 +54,7 @@ package struct Span: Equatable, Sendable {
     package var begin: Duration
     package var end: Duration
     package var bytes: UInt64
-    /// One word of a fixed set: docs/internals/formats/spans.md.
+    /// One word of a fixed set.
     package var result: String
     package var isError: Bool
 

@@ -1,7 +1,8 @@
 import ChunkCore
 
-/// Decides what this node tells trackers about its own content, what it asks them, and when (docs/internals/formats/content.md,
-/// "Announcements and lookups"). The shell makes the calls and reports how they ended.
+/// Decides what this node tells trackers about its own content, what it asks them, and when
+/// (docs/internals/formats/cluster.md, "Announcements and lookups"). The shell makes the calls and reports how they
+/// ended.
 ///
 /// Value type. Use it from one thread at a time.
 package struct Announcements: Sendable {

@@ -1,6 +1,6 @@
 /// One node's record of how much of one blob it has. Other nodes take it as advice.
 package struct ContentRecord: Equatable, Sendable {
-    /// The state byte on the wire (docs/internals/formats/content.md).
+    /// The state byte on the wire (docs/internals/formats/cluster.md, "Content records, version 2").
     package enum State: UInt8, Sendable, CaseIterable {
         /// The image is mounted or being fetched on the node. Its resident chunks are not known.
         case registered = 1

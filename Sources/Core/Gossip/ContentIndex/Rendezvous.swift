@@ -5,7 +5,8 @@ import ChunkCore
 /// keys move to other nodes.
 ///
 /// Source: Thaler, Ravishankar, "Using name-based mappings to increase hit rates", IEEE/ACM ToN 1998. The scores are
-/// part of the protocol (docs/internals/formats/content.md): all versions must compute the same.
+/// part of the protocol (docs/internals/formats/cluster.md, "Content records, version 2"): all versions must compute
+/// the same.
 package enum Rendezvous {
     /// Size of a segment in raw bytes. One node fetches it for all. It is long enough for long registry ranges, and
     /// short enough that a 1 GiB blob has 128 segments to spread.

@@ -1,5 +1,5 @@
 /// Limits of everything that a peer can make this module keep or send. A frame is at most 64 KiB on the wire
-/// (docs/internals/formats/gossip.md); with these sizes the frames built here stay below that.
+/// (docs/internals/formats/cluster.md); with these sizes the frames built here stay below that.
 package enum MembershipLimits {
     /// Maximum number of members, including departed ones, which make room for new ones. The largest simulated cluster
     /// has 10,000.

@@ -114,8 +114,8 @@ package struct ContentVersion: Hashable, Comparable, Sendable {
     }
 }
 
-/// One node's record of one blob (docs/internals/formats/content.md). `Membership` ignores it. Nodes exchange such records
-/// outside gossip, in the same form.
+/// One node's record of one blob (docs/internals/formats/cluster.md, "Content records, version 2"). `Membership`
+/// ignores it. Nodes exchange such records outside gossip, in the same form.
 package struct ContentItem: Equatable, Sendable {
     package let node: NodeName
     package let blob: WireID
@@ -136,7 +136,8 @@ package struct ContentItem: Equatable, Sendable {
     }
 }
 
-/// Hashes that are the same on all nodes. They are part of the protocol (docs/internals/formats/gossip.md, "Digests").
+/// Hashes that are the same on all nodes. They are part of the protocol (docs/internals/formats/cluster.md,
+/// "Gossip, version 2").
 enum StableHash {
     /// FNV-1a (64 bit) of the name, mixed so that its top bits are as good as the others.
     static func name(_ name: NodeName) -> UInt64 {

@@ -1,4 +1,4 @@
-/// The marks around the mirror's lines in one of the node's own `hosts.toml` files: docs/internals/formats/mirror.md,
+/// The marks around the mirror's lines in one of the node's own `hosts.toml` files: docs/internals/formats/node.md,
 /// "hosts.toml". chunkctl writes the lines. The installer must remove them on a node that has no chunkctl.
 package enum HostsEntry {
     /// What was created for the lines, and is removed with them.

@@ -1,6 +1,7 @@
 import ChunkCore
 
-/// Which files of a model are wanted, and where they appear: docs/internals/formats/hub.md, "References". Value type.
+/// Which files of a model are wanted, and where they appear: docs/internals/formats/models.md, "References". Value
+/// type.
 package struct FileSelection: Hashable, Sendable {
     package enum Layout: String, CaseIterable, Sendable {
         /// Files have their published paths.

@@ -57,7 +57,7 @@ package struct HubFile: Hashable, Sendable {
     package var digest: Digest? { if case .lfs(let digest) = content { digest } else { nil } }
 }
 
-/// The files of a commit, collected page by page: docs/internals/formats/hub.md, "Limits". Value type.
+/// The files of a commit, collected page by page. Value type.
 package struct HubListing: Sendable {
     package struct Entry: Decodable, Sendable {
         fileprivate struct Pointer: Decodable {

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// What a client asks of the Hub service: docs/internals/formats/hub.md, "The service". Value type.
+/// What a client asks of the Hub service: docs/internals/formats/models.md, "The service". Value type.
 package enum HubRequest: Equatable, Sendable {
     /// A query of the API, which is passed on as it is.
     case api(Reference)

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// Annotations of the manifests that chunkd generates: docs/internals/formats/hub.md, "Manifests".
+/// Annotations of the manifests that chunkd generates: docs/internals/formats/models.md, "Generated manifests".
 package enum ModelAnnotations {
     package static let repository: String = "dev.chunkd.hub.repository"
     package static let commit: String = "dev.chunkd.hub.commit"

@@ -4,6 +4,9 @@ import LinuxSystem
 import Synchronization
 
 /// Allocates the disk space for the absent chunks of an image, so that no other writer can take it. Thread-safe.
+///
+/// Without fallocate(2), the promised bytes count against later reservations. Writing zeros instead would race with
+/// fills. On a full xfs, fallocate(2) fails even for allocated ranges, so a reserved blob is not allocated again.
 final class Reservations: Sendable {
     /// Whether chunkd hydrates the images of containers. chunksnap then gets none whose space cannot be reserved.
     let areRequired = Atomic<Bool>(false)

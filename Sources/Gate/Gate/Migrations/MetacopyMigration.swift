@@ -4,7 +4,7 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// Migrates the snapshots that release 0.5.0 mounted with `metacopy=on`: docs/internals/formats/snapshots.md,
+/// Migrates the snapshots that release 0.5.0 mounted with `metacopy=on`: docs/internals/formats/containerd.md,
 /// "Snapshots of 0.5.0". Their directories can have files without data, and directories whose content is elsewhere.
 /// Thread-safe.
 final class MetacopyMigration: Sendable {

@@ -3,8 +3,8 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// Removes the skeletons of release 0.5.0 once no overlay has them: docs/internals/formats/snapshots.md, "Snapshots of
-/// 0.5.0". They are all entries of `lower` but the links of layers. Thread-safe.
+/// Removes the skeletons of release 0.5.0 once no overlay has them: docs/internals/formats/containerd.md,
+/// "Snapshots of 0.5.0". They are all entries of `lower` but the links of layers. Thread-safe.
 final class OldSkeletons: Sendable {
     private let root: String
     private let trash: SnapshotTrash

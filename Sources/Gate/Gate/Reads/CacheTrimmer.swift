@@ -43,6 +43,9 @@ final class CopiedPages: Sendable {
 
 /// Drops the pages of backing files behind readers of large files, so that their bytes are cached once
 /// (docs/internals/kernel.md, law 27).
+///
+/// The gate does not see reads of a blob that has lost its mark, or that a loop device reads directly, so it drops
+/// nothing for them.
 final class CacheTrimmer: Sendable {
     /// Time between two looks at the streams. A reader of 1 GB/s advances by 20 MB.
     private static let intervalMilliseconds: Int = 20

@@ -3,8 +3,7 @@ import Glibc
 import ImageFormat
 import LinuxSystem
 
-/// Reads of a complete layer bypass this process, but leave pages in the cache of its mount:
-/// docs/internals/formats/trace.md, "After a full pull".
+/// Reads of a complete layer bypass this process, but leave pages in the cache of its mount.
 extension GateCore {
     /// Limit of one search. It also ends as soon as another thread waits for the turn.
     private static let searchMilliseconds: Int = 500

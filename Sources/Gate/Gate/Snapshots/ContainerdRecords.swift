@@ -3,7 +3,7 @@ import Glibc
 import LinuxSystem
 
 /// The gate's calls to containerd, for chunksnap, which may not open containerd's socket:
-/// docs/internals/formats/snapshots.md, "Pending layers" and "Reused layers".
+/// docs/internals/formats/containerd.md, "Pending layers" and "Reused layers".
 final class ContainerdRecords: Sendable {
     /// containerd may take seconds, so these calls share no thread with others.
     private let threads = WorkerPool("containerd", threads: 0...4, capacity: 256)

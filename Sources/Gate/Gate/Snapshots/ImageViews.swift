@@ -5,8 +5,8 @@ import LinuxSystem
 import ReadInterception
 import Synchronization
 
-/// Overlays that chunkgate mounts when their paths are used, and only for a while: docs/internals/formats/snapshots.md,
-/// "Views". One shows an image that containers use layer by layer. Thread-safe.
+/// Overlays that chunkgate mounts when their paths are used, and only for a while. One shows an image that containers
+/// use layer by layer. Thread-safe.
 final class ImageViews: Sendable {
     /// Mounts the layers among these snapshots.
     typealias Preparation = @Sendable ([UInt64]) throws(StoreError) -> Void

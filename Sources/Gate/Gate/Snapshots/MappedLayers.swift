@@ -4,12 +4,15 @@ import ImageFormat
 import LinuxSystem
 import Synchronization
 
-/// The lower directories of a container in a user namespace: docs/internals/formats/snapshots.md, "User namespaces".
+/// The lower directories of a container in a user namespace.
 ///
 /// `snapshots/ID/l/LOWER/fs` has the right owners however containerd maps it. A bind mount at `l/LOWER` shows the
 /// unmapped layer. Versions that map only the common parent do not see that mount. They find a symbolic link beneath it,
 /// to a mapped copy at `mapped/ID/m/LOWER`. An overlay needs neither once it is mounted, so both are removed soon.
 /// `l` is beside the upper directory, because containerd shortens paths by their common parent.
+///
+/// containerd up to 2.0.6 and 2.1.4 maps each lower directory. Later releases up to 2.2 map their common parent without
+/// its submounts, and 2.3 with them.
 final class MappedLayers: Sendable {
     private let root: String
     private let links: LayerLinks

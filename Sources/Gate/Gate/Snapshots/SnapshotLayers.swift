@@ -4,8 +4,8 @@ import Integrity
 import LinuxSystem
 import Synchronization
 
-/// The layers of OCI images as containerd's snapshots: docs/internals/formats/snapshots.md, "Layers". Each is a file
-/// system of its own, stored and guarded like an image with one blob.
+/// The layers of OCI images as containerd's snapshots. Each is a file system of its own, stored and guarded like an
+/// image with one blob.
 ///
 /// The caller holds `ImageAdmin.turn`, unless a call says otherwise.
 final class SnapshotLayers: Sendable {

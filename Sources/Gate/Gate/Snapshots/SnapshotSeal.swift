@@ -2,7 +2,7 @@ import Glibc
 import LinuxSystem
 
 /// A random number that tells a snapshot's directory from an earlier copy of it, and from another with the same id:
-/// docs/internals/formats/snapshots.md, "Seals". It is a link's target, which is made atomically and survives a backup.
+/// docs/internals/formats/store.md, "Seals". It is a link's target, which is made atomically and survives a backup.
 struct SnapshotSeal {
     let directory: String
 

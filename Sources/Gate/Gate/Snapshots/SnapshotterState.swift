@@ -1,7 +1,7 @@
 import Glibc
 import LinuxSystem
 
-/// `<state>/snapshotter`, the directory of chunksnap's ledger: docs/internals/formats/snapshots.md, "The ledger".
+/// `<state>/snapshotter`, the directory of chunksnap's ledger: docs/internals/formats/store.md, "The ledger".
 enum SnapshotterState {
     /// The files of the ledger. The write-ahead log comes first: the newest changes are only there.
     static let files = ["snapshots.sqlite-wal", "snapshots.sqlite-shm", "snapshots.sqlite"]

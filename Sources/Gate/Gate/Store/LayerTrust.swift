@@ -7,8 +7,8 @@ import Synchronization
 /// Which layers only an indexer has attested, and which of them were false. `layers/ARCHIVE/voucher` names the
 /// indexer until the layer is proven. Thread-safe.
 ///
-/// Invalid layers and their indexers: docs/internals/formats/lazy.md, "Invalid indexes". Each is marked by a file. The mark of a layer
-/// goes with the layer, and that of an indexer stays until the operator removes it.
+/// Invalid layers and their indexers: docs/internals/access.md, "Invalid indexes". Each is marked by a file. The mark
+/// of a layer goes with the layer, and that of an indexer stays until the operator removes it.
 final class LayerTrust: Sendable {
     /// Limit of bytes of the file of authorities.
     static let maxAuthorities = 1 << 20

@@ -6,7 +6,8 @@ import LinuxSystem
 /// together.
 ///
 /// Names are short there (`s0`, `s1`, …), because all come back in one variable of limited size. A table in a memory
-/// file, which is stored there too, has the full names: docs/internals/formats/supervisor.md.
+/// file, which is stored there too, has the full names: docs/internals/formats/gate-protocol.md,
+/// "Supervisor protocol, version 2".
 struct ServiceManager {
     /// The descriptors of an earlier supervisor, by full name. They are taken once.
     private var handedOver: [String: File] = [:]

@@ -5,7 +5,7 @@ import ReadInterception
 /// Denies readers that wait while no worker answers them (invariant I4). The supervisor uses it.
 ///
 /// The only answer is "deny", so an event that is mistaken for another costs a read and never a wrong byte. It runs
-/// only while no worker can read or answer events: docs/internals/formats/supervisor.md, "Denial".
+/// only while no worker can read or answer events: docs/internals/formats/gate-protocol.md, "Denial".
 struct SupervisorDenial {
     /// Milliseconds without a ready worker after which reads are denied.
     private let after: Int

@@ -1,4 +1,5 @@
-/// The messages between supervisor and worker: docs/internals/formats/supervisor.md.
+/// The messages between supervisor and worker: docs/internals/formats/gate-protocol.md,
+/// "Supervisor protocol, version 2".
 ///
 /// They are frozen: only a reboot replaces the supervisor, so it may be of any release. A message that one side does not
 /// know is skipped, so the worker may not rely on an answer that an older release does not give.

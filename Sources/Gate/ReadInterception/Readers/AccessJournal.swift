@@ -2,7 +2,8 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// The events that were read and not answered, in memory that survives the process: docs/internals/formats/journal.md.
+/// The events that were read and not answered, in memory that survives the process:
+/// docs/internals/formats/gate-protocol.md, "Access journal".
 ///
 /// One 64-byte slot per event descriptor number, in a memory file that the supervisor holds. A slot is written right
 /// after the event is read, and cleared after it is answered and before its descriptor is closed. So a number in use

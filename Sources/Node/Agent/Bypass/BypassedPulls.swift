@@ -2,8 +2,10 @@ import ControlAPI
 import Synchronization
 import Telemetry
 
-/// Counts the pulls that containerd has made while the mirror got no request, since the mirror's last request:
-/// docs/internals/formats/mirror.md, "Pulls that bypass the mirror". Thread-safe.
+/// Counts the pulls that containerd has made while the mirror got no request, since the mirror's last request.
+/// Thread-safe.
+///
+/// It misses a download that ends before the agent has read its entry in containerd's directory `ingest`.
 final class BypassedPulls: Sendable {
     typealias Instant = ContinuousClock.Instant
 

@@ -4,7 +4,7 @@ import OCISpec
 import RegistryClient
 
 /// A request for a file that the Hub has granted, and what follows from its header fields:
-/// docs/internals/formats/hub.md, "The service". A value.
+/// docs/internals/formats/models.md, "The service". A value.
 struct FileCall: Sendable {
     typealias Headers = [(name: String, value: String)]
 

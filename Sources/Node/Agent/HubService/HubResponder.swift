@@ -10,7 +10,7 @@ import Logging
 import OCISpec
 import RegistryClient
 
-/// Answers the Hub's own clients: docs/internals/formats/hub.md, "The service".
+/// Answers the Hub's own clients: docs/internals/formats/models.md, "The service".
 struct HubResponder: HTTPResponder {
     private typealias Headers = [(name: String, value: String)]
 

@@ -4,7 +4,7 @@ import FoundationEssentials
 import Glibc
 import LinuxSystem
 
-/// The images that are held for each reference: docs/internals/formats/catalogue.md, "Preheat holds".
+/// The images that are held for each reference: docs/internals/formats/store.md, "Preheat holds".
 struct PreheatLedger: Codable, Equatable {
     struct Hold: Codable, Equatable {
         /// The last image that was downloaded completely. It is held until its successor is complete.

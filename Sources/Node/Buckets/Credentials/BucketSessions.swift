@@ -3,8 +3,7 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 
-/// Decides whose credentials a request may use, and at which endpoint: docs/internals/formats/buckets.md, "Access".
-/// Thread-safe.
+/// Decides whose credentials a request may use, and at which endpoint. Thread-safe.
 final class BucketSessions: Sendable {
     /// Time for which the node's own files and credential process are not asked again.
     private static let nodeLifetime: Duration = .seconds(30)

@@ -21,7 +21,7 @@ package struct ObjectIndexerLink: Sendable {
     }
 }
 
-/// Gets the digests of one model's objects from the indexer: docs/internals/formats/buckets.md, "The indexer".
+/// Gets the digests of one model's objects from the indexer: docs/internals/formats/lazy.md, "Objects in buckets".
 ///
 /// A `RegistryError` is the store's, and says nothing about the indexer. Any other error means that it is unusable.
 struct IndexerInquiry: Sendable {

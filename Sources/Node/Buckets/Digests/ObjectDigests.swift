@@ -6,7 +6,7 @@ import Logging
 import OCISpec
 import RegistryClient
 
-/// Where a file of a model is, by the object's id: docs/internals/formats/buckets.md, "Records".
+/// Where a file of a model is, by the object's id: docs/internals/formats/models.md, "Bucket records".
 struct ObjectRecord: RepositoryRecord {
     let object: BucketObject
     let digest: Digest

@@ -1,7 +1,8 @@
 import ChunkCore
 import Integrity
 
-/// The messages about objects between nodes and the cluster's indexer: docs/internals/formats/buckets.md, "The indexer".
+/// The messages about objects between nodes and the cluster's indexer: docs/internals/formats/lazy.md,
+/// "Objects in buckets".
 package enum ObjectProtocol {
     package static let path: String = "/v1/index-uploads/files/objects"
     /// Limit of the objects in a query, and of the orders.

@@ -6,7 +6,7 @@ import PeerNetwork
 import Synchronization
 
 /// Tells trackers what this node has, asks them which nodes are interested in a blob, and answers as a tracker. See
-/// docs/internals/formats/content.md, "Announcements and lookups". Thread-safe.
+/// docs/internals/formats/cluster.md, "Announcements and lookups". Thread-safe.
 final class Trackers: MountHandler {
     /// Time limit of calls to trackers that no mount waits for.
     static let announceTimeout = Duration.seconds(2)

@@ -3,8 +3,8 @@ import ChunkCore
 import Integrity
 import OCISpec
 
-/// The right to one tar layer of one registry, whichever image lists it: docs/internals/formats/lazy.md, "Layers among
-/// peers". A value.
+/// The right to one tar layer of one registry, whichever image lists it: docs/internals/formats/peer-protocol.md,
+/// "Layers among peers". A value.
 ///
 /// Digests are no secret, and any registry can list them. So the key is derived from bytes that a repository serves, and
 /// from its host.

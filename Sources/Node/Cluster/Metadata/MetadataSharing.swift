@@ -10,7 +10,7 @@ import PeerNetwork
 import Synchronization
 
 /// An image's config, lazy index and access trace, from peers and for them, so that a node needs little from the
-/// registry: docs/internals/formats/lazy.md, "Metadata among peers". Callers verify what they get.
+/// registry: docs/internals/formats/peer-protocol.md, "Metadata among peers". Callers verify what they get.
 package final class MetadataSharing: Sendable {
     /// Time for which the metadata of an image that never arrives on this node is shared.
     private static let metadataLifetime: Duration = .seconds(600)

@@ -17,7 +17,8 @@ package enum MetadataDocument: Int, Sendable, CaseIterable {
     var chunk: Int { self == .learnedTrace ? 3 : self == .layerKeys ? 0 : rawValue }
 }
 
-/// The metadata of one image or layer as peers know it: docs/internals/formats/lazy.md, "Metadata among peers". A value.
+/// The metadata of one image or layer as peers know it: docs/internals/formats/peer-protocol.md,
+/// "Metadata among peers". A value.
 ///
 /// The content index treats it as a blob whose chunks are the documents.
 struct SharedMetadata {

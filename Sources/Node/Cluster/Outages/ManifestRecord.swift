@@ -2,7 +2,7 @@ import ChunkCore
 import OCISpec
 
 /// What a registry answered to an anonymous request, as it is stored and sent to peers:
-/// docs/internals/formats/mirror.md, "Registry outages". A value.
+/// docs/internals/formats/store.md, "Public manifests". A value.
 struct ManifestRecord: Equatable, Sendable {
     static let maxBytes: Int = 256 << 10
 

@@ -13,7 +13,7 @@ import Synchronization
 import Telemetry
 
 /// Keeps the manifests and tags that registries gave this node anonymously, so that the cluster can stand in for a
-/// registry that is unavailable: docs/internals/formats/mirror.md, "Registry outages". Thread-safe.
+/// registry that is unavailable: docs/internals/formats/store.md, "Public manifests". Thread-safe.
 package final class PublicManifests: Sendable {
     /// An image may have become private since.
     private static let maxAge: Duration = .seconds(30 * 86_400)

@@ -1,4 +1,5 @@
-/// The pieces into which nodes divide a compressed blob: docs/internals/formats/lazy.md, "Full pulls among peers".
+/// The pieces into which nodes divide a compressed blob: docs/internals/formats/peer-protocol.md,
+/// "Full pulls among peers".
 package enum LayerPieces {
     /// Bytes per piece. A layer ends with a shorter one.
     package static let size: UInt64 = 4 << 20

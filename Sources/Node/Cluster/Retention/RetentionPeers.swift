@@ -8,7 +8,7 @@ import Logging
 import PeerNetwork
 import Synchronization
 
-/// What retention needs of the cluster: docs/internals/formats/holders.md. Thread-safe.
+/// What retention needs of the cluster: docs/internals/formats/cluster.md, "Holders". Thread-safe.
 package final class RetentionPeers: RetentionHandler {
     package typealias Handler = @Sendable (_ request: [UInt8], NodeName) async -> [UInt8]?
 

@@ -1,7 +1,7 @@
 import ChunkCore
 import Gossip
 
-/// Divides a blob among holders: docs/internals/formats/holders.md, "Segments". A value.
+/// Divides a blob among holders: docs/internals/formats/cluster.md, "Segments". A value.
 ///
 /// A segment consists of whole buckets of `Coverage`, so a holder's ordinary content record shows exactly which it has.
 package struct RetentionSegments: Sendable {

@@ -8,7 +8,8 @@ import RegistryClient
 import Synchronization
 
 /// The download of one compressed blob, which pulls, the mirror, peers and the indexer share. It keeps the pieces in a
-/// file while the disk has the time and the room: docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
+/// file while the disk has the time and the room: docs/internals/formats/peer-protocol.md, "Full pulls among peers".
+/// Thread-safe.
 ///
 /// A node with peers or a cluster store keeps the pieces before any is requested, since they cannot be derived from the
 /// stored layer. A later peer would otherwise get them from the registry, and the indexer could make no checkpoints.

@@ -9,7 +9,7 @@ import RegistryClient
 import Synchronization
 
 /// The node's spools, one for each name of a blob: those of running downloads, and those that it keeps for a while for
-/// its peers. See docs/internals/formats/lazy.md, "Full pulls among peers". Thread-safe.
+/// its peers. See docs/internals/formats/peer-protocol.md, "Full pulls among peers". Thread-safe.
 package final class SpoolTable: Sendable {
     /// Bytes on the disk above which finished downloads make room for a new one.
     private static let maxBytes: UInt64 = 16 << 30

@@ -5,7 +5,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-// Where containerd keeps a layer, that is the node's only copy: docs/internals/formats/mirror.md, "containerd's copies".
+// Where containerd keeps a layer, that is the node's only copy.
 extension BlobCache {
     /// With `discard_unpacked_layers`, containerd has a layer only until its image is unpacked. One that is still there
     /// after this time is taken to stay.

@@ -2,7 +2,8 @@ import ChunkCore
 import Glibc
 import LinuxSystem
 
-/// The repositories that are known to have the blobs here, kept over restarts: docs/internals/formats/mirror.md, "On disk".
+/// The repositories that are known to have the blobs here, kept over restarts: docs/internals/formats/store.md,
+/// "The mirror's cache".
 ///
 /// A manifest may name a blob that its repository does not have and that another image brought here. At its start
 /// chunkd has no credentials with which it could ask a registry, so it remembers earlier confirmations.

@@ -6,8 +6,8 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Whole blobs on disk by digest: docs/internals/formats/mirror.md, "On disk". Thread-safe. Calls that change it block on
-/// the disk, so run them on separate threads.
+/// Whole blobs on disk by digest: docs/internals/formats/store.md, "The mirror's cache". Thread-safe. Calls that change
+/// it block on the disk, so run them on separate threads.
 ///
 /// A file gets its name only after its bytes were hashed. It is never synced, since a pull would wait for that.
 /// `StoredBlob` verifies a file from an earlier process, so none is served that a power cut has torn.

@@ -9,8 +9,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Serves peers the compressed layers that containerd has kept of the images that it pulled itself:
-/// docs/internals/formats/lazy.md, "Layers that containerd kept". Thread-safe.
+/// Serves peers the compressed layers that containerd has kept of the images that it pulled itself. Thread-safe.
 ///
 /// With `discard_unpacked_layers` it has kept none, so the next node that needs such a layer reads it from the
 /// registry.

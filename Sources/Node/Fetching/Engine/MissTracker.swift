@@ -16,7 +16,7 @@ extension FetchLimits.Outage {
 }
 
 /// Follows each awaited chunk from the miss to its end. It reports waits and failures as metrics, log lines and spans
-/// (docs/internals/formats/spans.md), and knows when the gate's deadline has to be extended.
+/// (docs/internals/formats/peer-protocol.md, "Spans"), and knows when the gate's deadline has to be extended.
 struct MissTracker {
     var spans: SpanTracker = SpanTracker(seed: SpanRecorder.seed())
     /// The times at which readers' misses came, and the images that they count for.

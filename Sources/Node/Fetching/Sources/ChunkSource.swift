@@ -77,7 +77,7 @@ package struct RangeEnd: Sendable {
     package let source: String
     /// The failure; nil when it ended well, with any number of chunks.
     package var failure: FetchFailure?
-    /// A word of a closed set (docs/internals/formats/spans.md); nil when it ended well.
+    /// A word of a closed set; nil when it ended well.
     package var word: String?
     /// Whether it is an error, and not a normal event such as an absent chunk or a busy peer.
     package var isError = false

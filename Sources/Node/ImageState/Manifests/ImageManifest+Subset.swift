@@ -5,7 +5,7 @@ import OCISpec
 import RegistryClient
 
 // chunkgate keeps only whole images, so a holder keeps some of an image's layers as an image of their own:
-// docs/internals/formats/holders.md, "Subsets".
+// docs/internals/formats/cluster.md, "Subsets".
 extension ImageManifest {
     private static let manifestKey: String = "dev.chunkd.subset.manifest"
     private static let configKey: String = "dev.chunkd.subset.config"

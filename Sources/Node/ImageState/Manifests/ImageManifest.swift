@@ -71,7 +71,8 @@ package struct ImageManifest: Sendable {
     /// Size of the bootstrap in bytes; 0 for an OCI image, whose bootstrap the gate makes.
     package var bootstrapSize: UInt64 { if case .chunkd(let image) = content { image.bootstrap.size } else { 0 } }
 
-    /// The digests of the parts that peers may give each other, by their numbers on the wire (docs/internals/formats/content.md).
+    /// The digests of the parts that peers may give each other, by their numbers on the wire
+    /// (docs/internals/formats/cluster.md, "Content records, version 2").
     package var sharedParts: [Digest?] {
         guard case .chunkd(let image) = content else { return [] }
         return [image.bootstrap.digest] + image.blobs.flatMap { [$0.index.digest, $0.seekTable] }

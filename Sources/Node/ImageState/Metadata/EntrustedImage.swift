@@ -6,8 +6,8 @@ import Integrity
 import OCISpec
 import RegistryClient
 
-/// What a node gives a trusted holder in place of access to the registry: docs/internals/formats/holders.md, "Trusted
-/// holders". Any member can send one, so nothing in it is true before it was checked. A value.
+/// What a node gives a trusted holder in place of access to the registry: docs/internals/formats/cluster.md,
+/// "Trusted holders". Any member can send one, so nothing in it is true before it was checked. A value.
 package struct EntrustedImage: Codable, Equatable, Sendable {
     package struct Layer: Codable, Equatable, Sendable {
         /// The secret of a tar layer's key, or of a file's.

@@ -92,7 +92,7 @@ package struct TraceDocument: Codable, Sendable {
 }
 
 /// Gives peers the config, lazy index and access traces of images, and gets them from peers:
-/// docs/internals/formats/lazy.md, "Metadata among peers". Thread-safe.
+/// docs/internals/formats/peer-protocol.md, "Metadata among peers". Thread-safe.
 package final class MetadataExchange: Sendable {
     /// Limit of traces in memory: 64 × 2 MiB = 128 MiB at worst, and a few KiB each as a rule.
     private static let maxTraces: Int = 64

@@ -7,7 +7,7 @@ import LinuxSystem
 import RegistryClient
 
 /// Shares a Hub model's small files as if they were an image's config, so that a cluster requests them about once:
-/// docs/internals/formats/hub.md, "Small files".
+/// docs/internals/formats/models.md, "Small files".
 package struct SmallFileExchange: SmallFilePeers {
     /// Time between announcements. Metadata that belongs to no image is withdrawn after twice as long.
     private static let interval: Duration = .seconds(300)

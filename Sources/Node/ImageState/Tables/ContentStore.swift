@@ -5,8 +5,8 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 
-/// Small verified files of the agent, by digest: docs/internals/formats/catalogue.md, "Metadata files". Thread-safe. Every call
-/// blocks on the disk, so run them on a `WorkQueue`.
+/// Small verified files of the agent, by digest: docs/internals/formats/store.md, "Metadata files". Thread-safe. Every
+/// call blocks on the disk, so run them on a `WorkQueue`.
 package struct ContentStore: Sendable {
     package enum Kind: String, Sendable, CaseIterable, CustomStringConvertible {
         case manifest, config, index, seek

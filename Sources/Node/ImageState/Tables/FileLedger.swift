@@ -4,8 +4,8 @@ import Glibc
 import LinuxSystem
 import Synchronization
 
-/// Records the rights under which this node has obtained each file, by layer ID:
-/// docs/internals/formats/catalogue.md, "Metadata files". A lost record costs a download. Thread-safe.
+/// Records the rights under which this node has obtained each file, by layer ID: docs/internals/formats/store.md,
+/// "Metadata files". A lost record costs a download. Thread-safe.
 package final class FileLedger: Sendable {
     /// Announces that a pull may add files to the gate.
     package final class Claim: Sendable {

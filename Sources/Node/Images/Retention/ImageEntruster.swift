@@ -11,7 +11,7 @@ import OCISpec
 import RegistryClient
 import Settings
 
-/// Describes private images to certified holders, and asks for such descriptions: docs/internals/formats/holders.md,
+/// Describes private images to certified holders, and asks for such descriptions: docs/internals/formats/cluster.md,
 /// "Trusted holders".
 @ImageActor
 struct ImageEntruster {

@@ -4,7 +4,7 @@ import Glibc
 import LinuxSystem
 import Settings
 
-/// docs/internals/formats/holders.md, "The ledger". A value.
+/// docs/internals/formats/store.md, "Retention". A value.
 struct RetentionLedger: Codable, Equatable {
     var images: [RetentionOffer] = []
     var retained: [Digest] = []

@@ -7,7 +7,7 @@ import Integrity
 import OCISpec
 import RetentionPlan
 
-/// An image that a node asks a holder to keep: docs/internals/formats/holders.md, "Offers".
+/// An image that a node asks a holder to keep: docs/internals/formats/cluster.md, "Offers".
 struct RetentionOffer: Codable, Equatable, Sendable {
     struct Layer: Codable, Equatable, Sendable {
         let id: Digest

@@ -12,7 +12,7 @@ import OCISpec
 import RegistryClient
 import Synchronization
 
-/// Decides whether a holder may keep an offered image, and gets its manifest: docs/internals/formats/holders.md, "Access".
+/// Decides whether a holder may keep an offered image, and gets its manifest: docs/internals/access.md, "Holders".
 @ImageActor
 struct RetentionOpener {
     let opener: ImageOpener

@@ -9,7 +9,8 @@ import RetentionPlan
 import Settings
 import Synchronization
 
-/// Offers this node's images to the cluster's holders, and follows their progress: docs/internals/formats/holders.md.
+/// Offers this node's images to the cluster's holders, and follows their progress: docs/internals/formats/cluster.md,
+/// "Holders".
 @ImageActor
 package final class RetentionService {
     private static let tick: Duration = .seconds(1)

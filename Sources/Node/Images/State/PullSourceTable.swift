@@ -2,8 +2,8 @@ import Catalogue
 import ChunkCore
 import OCISpec
 
-/// The images that containerd has pulled, and from where: docs/internals/formats/catalogue.md, "Pulls". A value; times
-/// are Unix seconds.
+/// The images that containerd has pulled, and from where: docs/internals/formats/containerd.md, "Reused layers". A
+/// value; times are Unix seconds.
 struct PullSourceTable {
     typealias Key = CataloguePull.Key
 

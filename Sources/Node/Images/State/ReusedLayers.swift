@@ -56,8 +56,8 @@ package struct ReusingPull: Sendable {
     }
 }
 
-/// Completes a layer for a pull whose repository refuses the node: docs/internals/formats/snapshots.md, "Unreadable
-/// repositories". chunksnap repeats its request while the pull waits.
+/// Completes a layer for a pull whose repository refuses the node: docs/internals/formats/containerd.md,
+/// "Reused layers". chunksnap repeats its request while the pull waits.
 @ImageActor
 final class ReusedLayers {
     private struct Check {

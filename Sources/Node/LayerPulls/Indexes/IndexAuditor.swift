@@ -12,8 +12,8 @@ import RegistryClient
 import Synchronization
 
 /// Finds out whether the origin or the index is wrong when a chunk of a model's file fails verification:
-/// docs/internals/formats/lazy.md, "Invalid indexes". With an invalid index the file never becomes complete, so
-/// chunkgate would not notice by itself. Thread-safe.
+/// docs/internals/access.md, "Invalid indexes". With an invalid index the file never becomes complete, so chunkgate
+/// would not notice by itself. Thread-safe.
 package final class IndexAuditor: Sendable {
     /// See `FilePuller.downloadAgain`.
     typealias Download = @Sendable (FileContent, _ origin: Reference) async throws -> AgentError?

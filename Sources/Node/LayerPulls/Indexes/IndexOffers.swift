@@ -18,7 +18,7 @@ import Synchronization
 import Telemetry
 
 /// Offers the layers that this node has to the cluster's indexer, and uploads those that it asks for:
-/// docs/internals/formats/lazy.md, "The cluster store". No pull waits for this, and it waits as `YieldRule` decides before
+/// docs/internals/formats/lazy.md, "The indexer". No pull waits for this, and it waits as `YieldRule` decides before
 /// each offer. An upload that has begun does not pause, since it holds one of the indexer's slots. Thread-safe.
 package final class IndexOffers: Sendable {
     enum Outcome { case finished, advanced, waiting }

@@ -20,8 +20,8 @@ protocol LayerBytes: Sendable {
 
 extension SpoolReader: LayerBytes {}
 
-/// The offer of one layer under its key, or of an image's layers under its manifest. Every upload of a layer goes through
-/// it: docs/internals/formats/lazy.md, "The cluster store".
+/// The offer of one layer under its key, or of an image's layers under its manifest. Every upload of a layer goes
+/// through it: docs/internals/formats/lazy.md, "The indexer".
 struct LayerOffer {
     struct Entry {
         var layer: OCIImage.Layer

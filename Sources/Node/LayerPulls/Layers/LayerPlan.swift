@@ -1,6 +1,6 @@
 import ControlAPI
 
-/// How a missing layer comes to the node, and why: docs/internals/architecture.md, "The plan of a layer". Pure value.
+/// How a missing layer comes to the node, and why. Pure value.
 package struct LayerPlan: Sendable {
     // MARK: - Lazy or full
 

@@ -14,8 +14,8 @@ import OCISpec
 import RegistryClient
 import Telemetry
 
-/// Gives peers the indexes of single layers, signed or not, and finds theirs: docs/internals/formats/lazy.md, "Layers
-/// among peers". Thread-safe.
+/// Gives peers the indexes of single layers, signed or not, and finds theirs: docs/internals/formats/peer-protocol.md,
+/// "Layers among peers". Thread-safe.
 package struct LayerCopies: Sendable {
     private static let layersAtOnce: Int = 5
 

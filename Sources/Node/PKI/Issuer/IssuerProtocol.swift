@@ -1,7 +1,7 @@
 import ChunkCore
 import PeerNetwork
 
-/// What the issuer and its clients agree on: docs/internals/formats/identity.md, "The issuer".
+/// What the issuer and its clients agree on: docs/internals/formats/cluster.md, "The issuer".
 enum IssuerProtocol {
     /// A P-256 certificate signing request has about 400 bytes in PEM.
     static let maxRequestBytes: Int = 4 << 10

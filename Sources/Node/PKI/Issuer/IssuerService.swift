@@ -9,7 +9,8 @@ import PeerNetwork
 import Synchronization
 import Telemetry
 
-/// Issues certificates to pods in exchange for bound tokens: docs/internals/formats/identity.md, "The issuer". Thread-safe.
+/// Issues certificates to pods in exchange for bound tokens: docs/internals/formats/cluster.md, "The issuer".
+/// Thread-safe.
 package final class IssuerService: Sendable {
     /// The `issuer.*` settings, and the way to the API server.
     package struct Configuration: Sendable {

@@ -3,7 +3,7 @@ import FoundationEssentials
 import Gossip
 import SwiftProtobuf
 
-/// Encodes and decodes frames of gossip: docs/internals/formats/gossip.md. Stateless, safe to use from any thread.
+/// Encodes and decodes frames of gossip: docs/internals/formats/cluster.md. Stateless, safe to use from any thread.
 package enum GossipCodec {
     /// Maximum size of a frame in bytes. `Membership` fills frames with up to 56 KiB of items, and a summary or a list
     /// of digests.

@@ -5,7 +5,7 @@ import Gossip
 import SwiftProtobuf
 
 /// A message between a node and a tracker about content: the body of `POST /v1/mount` and of its answer
-/// (docs/internals/formats/content.md, "Announcements and lookups"). Value type.
+/// (docs/internals/formats/cluster.md, "Announcements and lookups"). Value type.
 package struct MountMessage: Equatable, Sendable {
     /// Questions to a tracker.
     package struct Seek: Equatable, Sendable {

@@ -1,7 +1,8 @@
 import CTLS
 import Gossip
 
-/// The CA's statement that a node may learn the names of private images: docs/internals/formats/identity.md, "Holders".
+/// The CA's statement that a node may learn the names of private images: docs/internals/formats/cluster.md,
+/// "The holder role".
 package enum HolderRole {
     /// Earlier releases ignore DNS names, but reject a second URI.
     package static let dnsName: String = "holder.chunkd.invalid"

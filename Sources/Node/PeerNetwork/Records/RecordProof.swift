@@ -2,7 +2,7 @@ import ChunkCore
 import Gossip
 
 /// The proof that is sent with a member record: a signature, and the certificate chain of its maker, leaf first.
-/// docs/internals/formats/identity.md, "Signed records".
+/// docs/internals/formats/cluster.md, "Signed records".
 ///
 /// `u8` version, `u8` number of certificates, each `u16` length and DER, `u16` length and signature; little-endian.
 struct RecordProof {

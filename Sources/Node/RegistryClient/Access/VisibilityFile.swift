@@ -4,7 +4,8 @@ import LinuxSystem
 import OCISpec
 import Synchronization
 
-/// The records of `ImageVisibility`, in memory and on disk: docs/internals/formats/mirror.md. Thread-safe.
+/// The records of `ImageVisibility`, in memory and on disk: docs/internals/formats/store.md, "Stored credentials".
+/// Thread-safe.
 ///
 /// Every pull adds a record, so new ones go to a journal, and the whole file is rewritten only when it lacks an eighth.
 /// The files are read at the first use, as for `StateFile`.

@@ -2,7 +2,7 @@ import ChunkCore
 import HTTPTransfer
 import OCISpec
 
-/// Access traces in a registry: docs/internals/formats/trace.md, "In a registry".
+/// Access traces in a registry: docs/internals/formats/image.md, "In a registry".
 extension RegistryClient {
     /// Limit of traces that are read per image. They are read from the newest on, until one is good.
     private static var maxTraces: Int { 3 }

@@ -3,7 +3,7 @@ import OCISpec
 import Synchronization
 
 /// The credentials with which containerd pulled from each repository, for later reads of that repository:
-/// docs/internals/formats/mirror.md, "Stored credentials". A second store has those of requests. Thread-safe.
+/// docs/internals/formats/store.md, "Stored credentials". A second store has those of requests. Thread-safe.
 package final class PullCredentialStore: Sendable {
     package enum Storage: Sendable { case off, memory, disk }
 

@@ -1,7 +1,7 @@
 import Integrity
 
 // containerd sends the mirror the headers of the mirror's own table in `hosts.toml`. A random one among them shows that
-// the caller can read that file: docs/internals/formats/mirror.md, "The hosts key".
+// the caller can read that file: docs/internals/formats/containerd.md, "The hosts key".
 extension RegistryHosts.Host {
     package static let keyHeader: String = "X-Chunkd-Key"
     /// Any local process can try keys, so a shorter one is ignored.

@@ -1,7 +1,10 @@
 import ChunkCore
 import OCISpec
 
-/// The Hugging Face Hub: docs/internals/formats/hub.md.
+/// The Hugging Face Hub: docs/internals/formats/models.md, "The Hugging Face Hub".
+///
+/// Each node proves its access to each file of a gated model with a request of its own, so a large cluster with one
+/// token can reach the Hub's rate limit.
 struct HubOrigin: OriginService {
     var rateLimitTime: Duration { HubAccess.timeout }
 

@@ -1,6 +1,6 @@
 import ChunkCore
 
-/// Where the Hub has each file, by its SHA-256 in hexadecimal: docs/internals/formats/hub.md, "Records".
+/// Where the Hub has each file, by its SHA-256 in hexadecimal: docs/internals/formats/models.md, "Hub records".
 package typealias HubRecords = RepositoryRecords<HubLocation>
 
 package struct HubLocation: RepositoryRecord {

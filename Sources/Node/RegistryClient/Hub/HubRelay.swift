@@ -36,7 +36,7 @@ package struct HubGrant: Sendable {
 }
 
 /// Asks the Hub for one client of the Hub service, with that client's token and no other credentials:
-/// docs/internals/formats/hub.md, "The service". A value.
+/// docs/internals/formats/models.md, "The service". A value.
 package struct HubRelay: Sendable {
     package enum Verdict: Sendable {
         case granted(HubGrant)

@@ -4,7 +4,7 @@ import HTTPTransfer
 import Integrity
 import OCISpec
 
-/// Turns a revision of a Hub repository into a manifest: docs/internals/formats/hub.md, "Requests".
+/// Turns a revision of a Hub repository into a manifest.
 struct HubResolver: Sendable {
     /// Bytes that are read from each file that proves access.
     private static let sampleSize: UInt64 = 1024

@@ -14,7 +14,7 @@ package protocol SmallFilePeers: Sendable {
     func offer(_ bundle: SmallFileBundle, of image: Digest) async
 }
 
-/// Files that git stores, concatenated: docs/internals/formats/hub.md, "Small files".
+/// Files that git stores, concatenated: docs/internals/formats/models.md, "Small files".
 package struct SmallFileBundle: Sendable {
     package let repository: String
     /// What a node must know to find and request the bundle.

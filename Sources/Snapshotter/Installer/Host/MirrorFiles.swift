@@ -3,8 +3,8 @@ internal import Foundation
 internal import LinuxSystem
 internal import NodePlan
 
-/// What `chunkctl mirror install` adds to the node's own `hosts.toml` files:
-/// docs/internals/formats/mirror.md, "hosts.toml".
+/// What `chunkctl mirror install` adds to the node's own `hosts.toml` files: docs/internals/formats/node.md,
+/// "hosts.toml".
 struct MirrorFiles {
     let paths: Paths
     let files: NodeFiles

@@ -3,7 +3,7 @@ internal import LinuxSystem
 internal import NodePlan
 
 /// Copies of layers that wait beside their originals, so that adoption only has to rename them:
-/// docs/internals/formats/node.md, "Advance copies". Paths are the node's. All methods block.
+/// docs/internals/formats/node.md, "Adoption". Paths are the node's. All methods block.
 struct AdvanceCopies: Sendable {
     struct Layer: Sendable {
         /// Of its `fs`.

@@ -2,7 +2,7 @@ internal import Catalogue
 internal import GRDB
 internal import LinuxSystem
 
-/// The ledger's tables, and what makes their rows consistent: docs/internals/formats/snapshots.md, "The ledger".
+/// The ledger's tables, and what makes their rows consistent: docs/internals/formats/store.md, "The ledger".
 enum LedgerFile {
     /// - Parameter firstID: the first number for a new or rebuilt ledger. Above 1, directories exist already.
     static func at(_ path: String, firstID: UInt64) -> DatabaseFile {

@@ -1,8 +1,8 @@
 internal import GRDB
 
 /// chunksnap's migrations, which bring the ledger of any release to the present schema:
-/// docs/internals/formats/snapshots.md, "The ledger". A release refuses a ledger with a migration that it does not know,
-/// so a new one must raise `storedFormat`. The tables `pending` and `seal` are created on first use instead.
+/// docs/internals/formats/store.md, "The ledger". A release refuses a ledger with a migration that it does not know, so
+/// a new one must raise `storedFormat`. The tables `pending` and `seal` are created on first use instead.
 enum LedgerMigrations {
     /// - Parameter firstID: the first snapshot number of a new ledger.
     static func migrator(firstID: UInt64) -> DatabaseMigrator {

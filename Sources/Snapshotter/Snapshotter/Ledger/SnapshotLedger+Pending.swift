@@ -1,6 +1,6 @@
 internal import GRDB
 
-/// What containerd has recorded and chunksnap has not finished: docs/internals/formats/snapshots.md, "Pending layers".
+/// What containerd has recorded and chunksnap has not finished: docs/internals/formats/containerd.md, "Pending layers".
 /// The table is made on first use and is no migration, so that earlier releases still open the file.
 extension SnapshotLedger {
     func notePending(_ key: PendingTable.Key, since: Int64) async throws {

@@ -1,6 +1,6 @@
 internal import GRDB
 
-/// Which directory each row means: docs/internals/formats/snapshots.md, "Seals". The table is made on first use and is no
+/// Which directory each row means: docs/internals/formats/store.md, "Seals". The table is made on first use and is no
 /// migration, so that earlier releases still open the file.
 extension SnapshotLedger {
     func seals() async throws -> [UInt64: UInt64] {

@@ -4,9 +4,9 @@ internal import GRDB
 internal import LinuxSystem
 internal import Synchronization
 
-/// The list of container snapshots, in an SQLite database of its own: docs/internals/formats/snapshots.md. Unlike the catalogue,
-/// it is the source of truth: containerd keeps the names of our snapshots, and expects them to exist after any crash.
-/// So every change is durable when its call returns, except a removal on a full disk.
+/// The list of container snapshots, in an SQLite database of its own: docs/internals/formats/store.md. Unlike the
+/// catalogue, it is the source of truth: containerd keeps the names of our snapshots, and expects them to exist after
+/// any crash. So every change is durable when its call returns, except a removal on a full disk.
 ///
 /// Thread-safe. Every change is one transaction; all calls run one after the other on GRDB's own queue.
 package final class SnapshotLedger: Sendable {

@@ -3,8 +3,10 @@ internal import FoundationEssentials
 internal import NIOCore
 internal import Synchronization
 
-/// Keeps a pull in the `Stat` of its last layer until chunkd expects a prompt start:
-/// docs/internals/formats/snapshots.md, "Slow sources". Thread-safe.
+/// Keeps a pull in the `Stat` of its last layer until chunkd expects a prompt start. Thread-safe.
+///
+/// containerd holds no lock then that other images need, and its progress timeout does not run while it has no request
+/// open. After a failure it keeps the snapshots, so the retry's `Stat` has to wait too.
 final class DelayedPulls: Sendable {
     private struct Request: Encodable { let manifestDigest: Digest }
     private struct Reply: Decodable { let mustWait: Bool, hasFailed: Bool }

@@ -20,7 +20,7 @@ package struct ReuseReply: Decodable {
 }
 
 /// Notices a pull that takes over another's layer although chunkd has missed its credentials:
-/// docs/internals/formats/snapshots.md, "Reused layers". Thread-safe.
+/// docs/internals/formats/containerd.md, "Reused layers". Thread-safe.
 ///
 /// Such a pull fails at once instead of waiting for chunkd: the kubelet runs one pull at a time, and chunkd's own image
 /// may be next. Nor may it succeed, since the kubelet does not pull a present image again.

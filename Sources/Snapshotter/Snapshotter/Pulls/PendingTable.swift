@@ -1,7 +1,7 @@
 internal import ChunkCore
 
 /// The layers that containerd has recorded although they are still being fetched, and the calls that wait for them:
-/// docs/internals/formats/snapshots.md, "Pending layers". A value. Times are nanoseconds since 1970.
+/// docs/internals/formats/containerd.md, "Pending layers". A value. Times are nanoseconds since 1970.
 struct PendingTable {
     typealias EntryID = Int
 

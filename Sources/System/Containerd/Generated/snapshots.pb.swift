@@ -8,8 +8,9 @@
 // For information on using the generated types, please see the documentation:
 //   https://github.com/apple/swift-protobuf/
 
-/// The part of containerd's snapshots service that a snapshotter behind a proxy plugin answers: docs/internals/formats/snapshots.md.
-/// Names and numbers are containerd's (api/services/snapshots/v1, the same from 1.6 on); fields that are not read are left out.
+/// The part of containerd's snapshots service that a snapshotter behind a proxy plugin answers:
+/// docs/internals/formats/containerd.md. Names and numbers are containerd's (api/services/snapshots/v1, the same from
+/// 1.6 on); fields that are not read are left out.
 ///
 /// The Swift code in ../Generated comes from scripts/generate-protobuf.
 

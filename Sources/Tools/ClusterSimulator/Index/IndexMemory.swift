@@ -68,7 +68,7 @@ package enum IndexMemory {
         return report
     }
 
-    /// The ids that a node announces: docs/internals/formats/content.md, "Ids".
+    /// The ids that a node announces: docs/internals/formats/peer-protocol.md, "Ids and names".
     private static func recordCount(images: Int, layers: Int) -> Int {
         guard layers > 0 else { return images }
         let (privateImages, publicImages): (Int, Int) = (images / 3, images - images / 3)

@@ -9,7 +9,7 @@ import RegistryClient
 import Settings
 
 /// Holds an image of Docker while chunkd completes the layers that it shares, if the node cannot read its repository:
-/// docs/internals/formats/snapshots.md, "Unreadable repositories".
+/// docs/internals/formats/containerd.md, "Reused layers".
 actor SharedLayers {
     private struct Record: Hashable {
         let name: String

@@ -8,7 +8,7 @@
 // For information on using the generated types, please see the documentation:
 //   https://github.com/apple/swift-protobuf/
 
-/// The protocol between nodes, version 2: docs/internals/formats/gossip.md and content.md. Read these before you add a field:
+/// The protocol between nodes, version 2: docs/internals/formats/cluster.md. Read these before you add a field:
 /// field numbers are never used again, and a reader skips the fields that it does not know.
 ///
 /// The Swift code in ../Generated comes from scripts/generate-protobuf.

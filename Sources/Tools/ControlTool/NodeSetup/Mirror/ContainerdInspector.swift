@@ -3,8 +3,8 @@ import LinuxSystem
 import NodePlan
 import TOMLReading
 
-/// Finds out from the node's `/etc` whether containerd reads the directory in which the relay names the mirror:
-/// docs/internals/formats/node.md, "Mirror-only nodes". Blocks on the disk.
+/// Finds out from the node's `/etc` whether containerd reads the directory in which the relay names the mirror. Blocks
+/// on the disk.
 struct ContainerdInspector {
     /// Limit of the main file and its imports. Each has at most `ContainerdConfig.maxBytes`.
     static let maxFiles: Int = 64

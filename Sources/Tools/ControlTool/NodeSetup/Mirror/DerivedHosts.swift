@@ -5,7 +5,9 @@ import RegistryClient
 import Settings
 
 /// The two directories that `chunkctl mirror derive` generates from a node's `certs.d` directories:
-/// docs/internals/formats/mirror.md, "Derived directories". It only reads, and blocks on the disk.
+/// docs/internals/formats/node.md, "Derived directories". It only reads, and blocks on the disk.
+///
+/// containerd 1.7 ignores a file without a `[host]` table. The derived file has one, so its other settings take effect.
 struct DerivedHosts {
     /// Limit of registry directories, and of the entries of each.
     static let maxEntries: Int = 1024

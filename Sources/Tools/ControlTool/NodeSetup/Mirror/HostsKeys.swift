@@ -3,7 +3,7 @@ import Integrity
 import RegistryClient
 
 /// Makes the keys with which containerd has the mirror use the node's headers and client certificates:
-/// docs/internals/formats/mirror.md, "The hosts key".
+/// docs/internals/formats/containerd.md, "The hosts key".
 struct HostsKeys {
     static let seedBytes: Int = 32
     static let ofThisProcess = HostsKeys(seed: (0..<seedBytes).map { _ in UInt8.random(in: 0...255) })

@@ -9,6 +9,10 @@ import RegistryClient
 import Settings
 
 /// The container `relay` of a mirror-only node. It is no public interface.
+///
+/// If it and the container `restore` are both killed, the mirror's lines stay until the next pod, and lead to a closed
+/// port. A `mirror.hostsDir` that was created stays, empty: removing it needs a writable mount of its parent, which has
+/// containerd's configuration and so gives root on the node.
 struct RelayMirrorCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "relay", abstract: "Pass the connections of mirror.listen on to chunkd.",
