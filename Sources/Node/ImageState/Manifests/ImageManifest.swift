@@ -72,7 +72,7 @@ package struct ImageManifest: Sendable {
     package var bootstrapSize: UInt64 { if case .chunkd(let image) = content { image.bootstrap.size } else { 0 } }
 
     /// The digests of the parts that peers may give each other, by their numbers on the wire
-    /// (docs/internals/formats/cluster.md, "Content records, version 2").
+    /// (docs/internals/formats/peer-protocol.md, "Requests").
     package var sharedParts: [Digest?] {
         guard case .chunkd(let image) = content else { return [] }
         return [image.bootstrap.digest] + image.blobs.flatMap { [$0.index.digest, $0.seekTable] }
