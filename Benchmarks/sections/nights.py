@@ -1,4 +1,4 @@
-"""The fleet's history with nights, in which only a few stable nodes remain: docs/reference/results.md, "Retention"."""
+"""The fleet's history with nights, in which only a few stable nodes remain: docs/performance.md, "Traffic"."""
 
 import contextlib
 import functools

@@ -216,7 +216,8 @@ final class Node {
         return try #require(Int(text.prefix(while: \.isNumber)))
     }
 
-    /// Chunks recorded as resident in the maps on disk, over all blobs (docs/internals/formats/map.md): what a restart finds.
+    /// Chunks recorded as resident in the maps on disk, over all blobs (docs/internals/formats/store.md,
+    /// "Residency map"): what a restart finds.
     func durableChunks() throws -> Int {
         let blobs = BytePath(stateDirectory + "/gate/blobs")
         return try blobs.entries().reduce(0) { sum, name in

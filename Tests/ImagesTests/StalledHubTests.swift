@@ -7,7 +7,8 @@ import Testing
 
 @testable import RegistryClient
 
-/// The pools of the Hub service, each with a stalled repository and a small one: docs/internals/fairness.md.
+/// The pools of the Hub service, each with a stalled repository and a small one: docs/internals/scheduler.md,
+/// "Fairness".
 @Suite(.timeLimit(.minutes(2))) struct StalledHubTests {
     @discardableResult
     private func control(_ hub: PythonServer, _ route: String, _ json: String? = nil) async throws -> String {

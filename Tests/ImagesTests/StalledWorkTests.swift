@@ -19,7 +19,7 @@ import Testing
 @testable import PullTestSupport
 @testable import RegistryClient
 
-/// Pools and locks of docs/internals/fairness.md, each with stalled work and a small request.
+/// The pools and locks that tenants share, each with stalled work and a small request.
 @Suite(.timeLimit(.minutes(2))) struct StalledWorkTests {
     private func push(_ number: UInt8, to fixture: AgentFixture) async throws -> TestImage {
         try await TestImage.push(

@@ -5,7 +5,7 @@ import LinuxSystem
 import TestSupport
 import Testing
 
-/// The gate on a disk whose power goes while it fills: docs/internals/formats/map.md, "Rules".
+/// The gate on a disk whose power goes while it fills: docs/internals/formats/store.md, "Residency map".
 @Suite(.serialized, .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"))
 struct PowerCutTests {
     private struct Sample {

@@ -212,7 +212,8 @@ struct SupervisorTests {
         }
         #expect(Wait.until(.seconds(20)) { states().contains("D") })
         kill(worker, SIGKILL)
-        // A thread may take a read while it dies, and that read fails (docs/internals/formats/journal.md, "Order").
+        // A thread may take a read while it dies, and that read fails (docs/internals/formats/gate-protocol.md,
+        // "Takeover").
         #expect(Wait.until(.seconds(20)) { states().allSatisfy { "DZX".contains($0) } })
         let resident = try Readers(1, path: info.path + "/big", offset: 0, length: 4096)
         #expect(try resident.wait(seconds: 30) == [.bytes(Array(big[..<4096]))])

@@ -110,7 +110,7 @@ has_repaired() {
     [ "$(on systemctl show -P ExecMainCode chunkd-repair)" != 0 ] && [ "$(on systemctl show -P ActiveState chunkd-repair)" = inactive ]
 }
 has_event() { on chunkctl events | grep "state lost.*$1"; }
-# A host that is set up as in docs/install/containerd.md. It stays one, so this scenario comes last.
+# A host that is set up as in docs/install/host.md. It stays one, so this scenario comes last.
 heals_host() {
     local unit part
     for unit in "$repository"/packaging/systemd/*.service; do

@@ -1,4 +1,4 @@
-"""The skeletons and `metacopy` snapshots of 0.5.0 and earlier: docs/internals/formats/snapshots.md."""
+"""The skeletons and `metacopy` snapshots of 0.5.0 and earlier: docs/internals/formats/containerd.md."""
 
 from node import same, until
 

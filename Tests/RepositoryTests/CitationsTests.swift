@@ -59,7 +59,7 @@ struct CitationsTests {
                 #expect(isThere, "\(document) names \(name.suite).\(name.test)")
             }
         }
-        #expect(count > 80, "docs/operate/guarantees.md and \(Self.kernel) name their tests")
+        #expect(count > 80, "the documents name their tests")
     }
 
     @Test("documents and sections that are cited exist")

@@ -3,7 +3,7 @@ import Testing
 
 @Suite("Tidiness")
 struct TidinessTests {
-    /// Words of identifiers for which the manual has a standard term: docs/internals/glossary.md.
+    /// Words of identifiers for which the manual has a standard term.
     private static let bannedNames: [String] = [
         "Book", "Chore", "ChunkPlace", "FetchPipeline", "Keeper", "KeptLayers", "LayerPlaces", "Mishap", "Namesake",
         "Ordinary", "Patience", "Scene", "SharedPull", "Shop", "StandIn", "UploadDesk", "Vouched", "Voucher",

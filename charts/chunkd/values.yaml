@@ -123,7 +123,7 @@ hub:
   # access to volumes.
   tokenSecret: ""
   # -- Create the node-local Service `chunkd-hub`, through which unchanged code downloads from the Hub when `HF_ENDPOINT`
-  # names it. See docs/use/hub-service.md.
+  # names it. See docs/use/volumes.md.
   service: false
 
 s3:
@@ -179,7 +179,7 @@ controller:
   # only if you may not manage such policies.
   admissionPolicy: true
   # -- Add an Event to each pod that says how its image was pulled. The controller then reads the Events of all
-  # namespaces. See docs/operate/pod-events.md.
+  # namespaces. See docs/operate/monitoring.md.
   podEvents: true
   # -- Keys of startup taints to remove besides `startup-taint.cluster-autoscaler.kubernetes.io/chunkd`.
   startupTaints: []
@@ -203,7 +203,7 @@ controller:
 
 preheat:
   # -- Images that nodes download ahead of their use, and keep. An entry is a full reference, or has the keys `image`,
-  # `nodeSelector`, `zones` and `retain`. Changes apply without a restart. See docs/use/preheat.md.
+  # `nodeSelector`, `zones` and `retain`. Changes apply without a restart. See docs/use/prefetch.md.
   images: []
   #   - registry.example/team/base:1
   #   - {image: "registry.example/team/model:7", nodeSelector: {pool: gpu}, zones: [eu-west-1a]}

@@ -76,7 +76,7 @@ def idle():
         time.sleep(1)
 
 
-# Protocol buffers by hand: docs/internals/formats/gossip.md.
+# Protocol buffers by hand: docs/internals/formats/cluster.md.
 def varint(number):
     out = b""
     while number > 127:

@@ -33,7 +33,7 @@ CONTEXT.check_hostname = False
 CONTEXT.load_verify_locations(f"{DIRECTORY}/ca.crt")
 CONTEXT.load_cert_chain(f"{DIRECTORY}/watcher.crt", f"{DIRECTORY}/watcher.key")
 CONTEXT.set_alpn_protocols(["http/1.1"])
-# docs/internals/formats/gossip.md: a frame with the message `ping`.
+# docs/internals/formats/cluster.md: a frame with the message `ping`.
 PING = b"\x0a\x05\x0d\x01\x00\x00\x00"
 
 

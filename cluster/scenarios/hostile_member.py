@@ -26,7 +26,7 @@ PAUSE = 0.3
 PATIENCE = 3
 
 
-# ------------------------------------------------------------------------------ protocol buffers, as gossip.md has them
+# ------------------------------------------------------------------------------ protocol buffers, as cluster.md has them
 def varint(number):
     out = bytearray()
     while number > 127:
@@ -100,7 +100,7 @@ class Member:
         return context
 
     def signed_record(self, address, zone, certificate, key):
-        """What it says of itself, as identity.md has it."""
+        """What it says of itself, as cluster.md has it."""
         body = (text(1, self.name) + number(2, self.boot) + number(3, self.boot) + text(4, address) + text(5, zone)
                 + text(6, "0"))
         signature = subprocess.run(["openssl", "dgst", "-sha256", "-sign", key], check=True, stdout=subprocess.PIPE,

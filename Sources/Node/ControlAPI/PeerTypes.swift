@@ -48,7 +48,7 @@ package struct PeerSummary: Codable, Equatable, Sendable {
 
 /// A reason why this node or another one is missing from the cluster, or is not used.
 package struct ClusterProblem: Codable, Equatable, Sendable {
-    /// A stable code, such as `seed_unreachable` or `other_ca`. docs/operate/peers.md lists them.
+    /// A stable code, such as `seed_unreachable` or `other_ca`. docs/reference/status.md lists them.
     package var reason: String
     /// The check of `chunkctl doctor` that reports it.
     package var check: String

@@ -1,6 +1,6 @@
 import OCISpec
 
-/// An image to download and keep, and the nodes that do so: docs/use/preheat.md.
+/// An image to download and keep, and the nodes that do so: docs/use/prefetch.md.
 package struct PreheatEntry: Equatable, Sendable {
     /// Limit of entries in one list.
     package static let maxCount: Int = 256

@@ -9,7 +9,8 @@ import Testing
         return id
     }
 
-    /// Computed by another program (Python) from docs/internals/formats/content.md: all versions must agree.
+    /// Computed by another program (Python) from docs/internals/formats/cluster.md, "Content records, version 2": all
+    /// versions must agree.
     @Test func scoresAreTheProtocols() {
         #expect(Rendezvous.hash(of: node(1)) == 0x94A9_D409_86DA_123D)
         #expect(Rendezvous.key(sevens, segment: 0) == 0x2C4C_B114_0FE0_9805)

@@ -8,7 +8,7 @@ from .steps import FIRST_NODE, HOLDERS, INDEX_REQUESTS, Build, content_of, is_pr
 
 
 class Difference(enum.StrEnum):
-    """The rows of "Allowed differences" in docs/use/limits.md."""
+    """The rows of "Allowed differences" in README.md."""
 
     EARLIER_SUCCESS = "earlier-success"
     LAZY_READ = "lazy-read"

@@ -112,7 +112,7 @@ class ShrinkerTests(unittest.TestCase):
 
 class DifferenceTests(unittest.TestCase):
     def test_the_manual_has_the_same_names(self):
-        page = (Path(__file__).parents[3] / "docs/use/limits.md").read_text()
+        page = (Path(__file__).parent / "README.md").read_text()
         section = page.split("## Allowed differences\n")[1].split("\n#")[0]
         self.assertLessEqual(set(Difference), set(re.findall(r"^\| `([a-z-]+)` \|", section, re.MULTILINE)))
 

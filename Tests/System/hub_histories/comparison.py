@@ -1,4 +1,4 @@
-"""Compares what clients get with and without chunkd. docs/use/limits.md names the allowed differences."""
+"""Compares what clients get with and without chunkd. ../histories/README.md names the allowed differences."""
 
 import re
 from collections.abc import Iterator
@@ -8,7 +8,7 @@ from .worlds import Call, Outcome
 
 # hf_transfer gives up if its first request breaks, or more than three at once. Timing decides which are open at a pause.
 NOT_RETRIED = ("Error while downloading: error sending request", "too many failures in parallel")
-# docs/internals/formats/hub.md, "Bodies"
+# The service holds back so many bytes, and sends one at this interval.
 KEEP_ALIVE_BYTES, KEEP_ALIVE_SECONDS = 1024, 3
 
 

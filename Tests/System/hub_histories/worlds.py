@@ -273,7 +273,7 @@ class ServiceWorld(World):
     def copies(self, node: int) -> list[Path]:
         """A late download of an earlier history may have left another file of the same size."""
         content = self.material.versions[self.version]
-        # docs/internals/formats: "File layers" in models.md, and map.md
+        # docs/internals/formats: "File layers" in models.md, and "Residency map" in store.md
         name = hashlib.sha256(b"chunkd file 1\0" + hashlib.sha256(content).digest() + len(content).to_bytes(8, "little")).digest()
         found = []
         for path in self.cluster.nodes[node - 1].blobs(len(content)):
@@ -307,8 +307,8 @@ class ServiceWorld(World):
 
     def is_left_damaged(self, fetch: Fetch, requests: list[Json]) -> bool:
         node, content = fetch.node, self.material.versions[self.version]
-        # A node downloads a file again that it has under another right, and the client may get the draft instead of the stored copy
-        # (docs/internals/formats/hub.md, "Bodies"). Then the next read must bring the repair.
+        # A node downloads a file again that it has under another right, and the client may get the draft instead of the stored copy.
+        # Then the next read must bring the repair.
         pieces = {f"bytes={first}-{min(first + PIECE, len(content)) - 1}" for first in range(0, len(content), PIECE)}
         is_drafted = len(pieces) > 1 and pieces <= {entry["range"] for entry in requests}
         if is_drafted and self.read_again(fetch) != content:

@@ -53,7 +53,7 @@ def allowed(key, ours, theirs):
 
 
 def differences(ours, theirs):
-    """`theirs` is of overlayfs. Leaves out the differences that docs/use/limits.md allows."""
+    """`theirs` is of overlayfs. Leaves out the differences that ../histories/README.md allows."""
     for path in sorted(ours.keys() | theirs.keys()):
         one, other = ours.get(path, {}), theirs.get(path, {})
         for key in sorted(one.keys() | other.keys()) if one and other else ["mode"]:

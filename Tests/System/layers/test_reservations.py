@@ -31,7 +31,7 @@ def node(scene, seed):
 
 
 def leave_room(node, size):
-    """Leaves so many bytes for images, which get all but an eighth of a small disk: docs/reference/timers.md."""
+    """Leaves so many bytes for images, which get all but an eighth of a small disk."""
     disk = os.statvfs(node.state)
     rig.run("fallocate", "-l", (disk.f_bavail - disk.f_blocks // 8) * disk.f_frsize - size, node.directory / "ballast")
 

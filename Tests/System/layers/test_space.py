@@ -12,7 +12,6 @@ from rig.memory_registry import Layer
 from .scene import MEBIBYTE
 
 SIZE = 16 * MEBIBYTE
-# docs/reference/timers.md
 IDLE_MOUNTS = 128
 
 

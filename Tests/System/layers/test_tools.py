@@ -148,7 +148,7 @@ def test_tool(baseline, host, image, tool):
 
 
 def test_signed_numbers(baseline, host, image):
-    """`large-numbers` in docs/use/limits.md: the program gets an error, and never another number."""
+    """`large-numbers` in ../histories/README.md: the program gets an error, and never another number."""
     script = """python3 -c 'import os, sqlite3, sys; number = os.stat(sys.argv[1]).st_ino
 print(sqlite3.connect(":memory:").execute("select ?", [number]).fetchone() == (number,))' """
     assert output(baseline, image, script + "/usr/bin/tar", False) == ["True"]

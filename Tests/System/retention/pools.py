@@ -12,7 +12,7 @@ from rig.memory_registry import LOGIN
 
 # The promised minute, and time for the transfer.
 PATIENCE = 90
-# From docs/reference/timers.md.
+# From Sources/Core/RetentionPlan/RetentionLimits.swift.
 GRACE_PERIOD = 300
 RECEIVED = "chunkd_peer_received_wire_bytes_total"
 

@@ -1,4 +1,4 @@
-"""A stalled download delays only those who need its bytes: docs/internals/fairness.md."""
+"""A stalled download delays only those who need its bytes: docs/internals/scheduler.md#fairness."""
 
 import contextlib
 import hashlib

@@ -33,7 +33,7 @@ pool
 {{- join ", " $found | abbrev 400 -}}
 {{- end -}}
 
-{{/* See docs/internals/formats/identity.md, "Holders". */}}
+{{/* See docs/internals/formats/cluster.md, "The holder role". */}}
 {{- define "chunkd.holderRole" -}}holder.chunkd.invalid{{- end -}}
 
 {{/* Whether a Node gets a holder's pod, in CEL. Argument: pools, and the variable that has the Node. */}}

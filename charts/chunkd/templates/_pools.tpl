@@ -77,7 +77,7 @@ no /var/lib/containerd. Another mirror.containerdRoot turns this off.
 {{- end -}}
 {{- end -}}
 
-{{/* The container that owns the mirror's port and hosts entries: docs/internals/formats/node.md, "Mirror-only nodes". */}}
+{{/* The container that owns the mirror's port and hosts entries. */}}
 {{- define "chunkd.relay" -}}
 name: relay
 command:

@@ -53,7 +53,7 @@ spec:
   className: {{ . | quote }}
   {{- end }}
   hint: chunkd
-  # A name has at most 63 characters: docs/internals/formats/identity.md. No name in Kubernetes contains ".-".
+  # A name has at most 63 characters: docs/internals/formats/cluster.md, "Identity". No name in Kubernetes contains ".-".
   spiffeIDTemplate: >-
     spiffe://{{ include "chunkd.trustDomain" . }}/chunkd/node/
     {{- "{{ if le (len .NodeMeta.Name) 63 }}{{ .NodeMeta.Name }}{{ else }}node.-{{ .NodeMeta.UID }}{{ end }}" }}

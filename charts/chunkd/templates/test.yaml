@@ -1,5 +1,5 @@
 {{- /*
-The pod that the test creates on a node, with its placeholders: docs/install/testing.md. It uses the host's network, since
+The pod that the test creates on a node, with its placeholders. It uses the host's network, since
 containerd and the agent must reach its registry at a loopback address.
 */}}
 {{- define "chunkd.testPull" -}}

@@ -6,7 +6,7 @@ enum Installation {
         // A node that was never set up has nothing to undo.
         if draft.desired.isLeaving, !draft.node.isInstalled { return }
         if let reason = refusal(draft) {
-            throw InstallError("\(reason). Nothing was changed on this node: see docs/install/platforms.md")
+            throw InstallError("\(reason). Nothing was changed on this node: see docs/install/requirements.md")
         }
         try requireKnownFormat(draft)
         if StatePlacement.plan(&draft) { return }

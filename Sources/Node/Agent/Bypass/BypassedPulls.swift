@@ -56,7 +56,7 @@ final class BypassedPulls: Sendable {
             name: "pulls", status: lastRequest() == nil ? .fail : .warn,
             found: (count == 1 ? "the last pull" : "the last \(count) pulls") + " of containerd bypassed the mirror",
             advice: "containerd's config_path must be one directory, whose hosts.toml files name the mirror. "
-                + "Run helm test, which tries this node and names the missing step: see docs/install/testing.md")
+                + "Run helm test, which tries this node and names the missing step: see docs/install/kubernetes.md")
     }
 
     static func declareMetric(in registry: MetricsRegistry, of pulls: BypassedPulls?) {

@@ -16,7 +16,7 @@ import Settings
 import Synchronization
 import Telemetry
 
-/// Downloads and holds the images that the preheat list selects for this node: docs/use/preheat.md.
+/// Downloads and holds the images that the preheat list selects for this node: docs/use/prefetch.md.
 actor Preheater {
     /// Time between two looks at the files, and at the images in the gate.
     private static let pollInterval: Duration = .seconds(1)

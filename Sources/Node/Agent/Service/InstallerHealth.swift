@@ -11,7 +11,7 @@ extension InstallerStatus {
     }
 
     var check: DoctorCheck {
-        let advice = "new pods may not use chunkd: see kubectl logs POD -c gate, and docs/install/node-changes.md"
+        let advice = "new pods may not use chunkd: see kubectl logs POD -c gate, and docs/install/kubernetes.md"
         return switch state {
         case .done: DoctorCheck(name: "installer", status: .ok, found: "the node is set up as the chart's values ask")
         case .waiting, .retrying: DoctorCheck(name: "installer", status: .warn, found: message, advice: advice)

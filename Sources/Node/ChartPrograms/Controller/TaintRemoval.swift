@@ -13,7 +13,7 @@ struct TaintRemoval: Equatable, Sendable {
         /// Whether the node's pods start without the chunkd that it should have had.
         var isFailure: Bool { self == .timedOut || self == .refused }
 
-        /// docs/install/autoscaling.md lists these.
+        /// docs/reference/status.md lists these.
         var eventReason: String {
             switch self {
             case .ready: "ChunkdReady"

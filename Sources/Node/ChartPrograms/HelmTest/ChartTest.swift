@@ -3,7 +3,7 @@ import HTTPTransfer
 import Kubernetes
 import LinuxSystem
 
-/// `chart-test`, the pod of `helm test`: docs/install/testing.md. It checks the agents that the label selector AGENTS
+/// `chart-test`, the pod of `helm test`. It checks the agents that the label selector AGENTS
 /// matches, and then runs the `PullProof`. With SNAPSHOTS, containerd runs this pod on chunkd.
 struct ChartTest: Sendable {
     private enum Finding: Sendable {

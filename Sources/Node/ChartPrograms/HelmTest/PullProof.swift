@@ -48,7 +48,7 @@ struct PullProof {
                 say("skipped: \(agent.node) does not admit the test's pod: \(reason)")
             case .failed(let reason):
                 throw ProgramError(
-                    "\(agent.node) cannot run the test's image: \(reason). See docs/install/testing.md, and run: "
+                    "\(agent.node) cannot run the test's image: \(reason). See docs/install/kubernetes.md, and run: "
                         + release.chunkctl("doctor", in: agent.pod))
             case .pulled(let sent) where isBypass(sent, on: agent):
                 return try excuseBypass(on: agent, among: agents)

@@ -33,7 +33,7 @@ struct PullSummary: Codable, Equatable, Sendable {
         self = decoded
     }
 
-    /// docs/operate/pod-events.md lists these.
+    /// docs/operate/monitoring.md lists these.
     var eventReason: String { method == .lazy ? "ChunkdPulledLazily" : "ChunkdPulledInFull" }
 
     func message(about image: Reference) -> String {

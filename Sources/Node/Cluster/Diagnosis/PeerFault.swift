@@ -1,7 +1,7 @@
 import ControlAPI
 import PeerNetwork
 
-/// Why another node is missing or not used. The raw values are public: docs/operate/peers.md lists them.
+/// Why another node is missing or not used. The raw values are public: docs/reference/status.md lists them.
 enum PeerFault: String, CaseIterable, Sendable {
     case otherCA = "other_ca"
     case otherTrustDomain = "other_trust_domain"

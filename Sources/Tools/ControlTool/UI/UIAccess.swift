@@ -1,4 +1,4 @@
-/// Decides what a request to `chunkctl ui` gets: docs/operate/ui.md, "Access". A pure value.
+/// Decides what a request to `chunkctl ui` gets: docs/operate/monitoring.md, "Web page". A pure value.
 package struct UIAccess: Sendable {
     /// The only calls that the page can make to the agent. None takes input from the browser.
     package enum Query: String, CaseIterable, Sendable {

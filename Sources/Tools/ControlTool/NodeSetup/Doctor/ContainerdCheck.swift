@@ -85,7 +85,7 @@ package enum ContainerdCheck {
             return check(
                 .fail, "is not configured with the snapshotter chunkd",
                 "add it to containerd's configuration, in the syntax of that file's version, and restart containerd: "
-                    + "docs/install/containerd.md")
+                    + "docs/install/host.md")
         }
         if containerd.address != socket {
             return check(
@@ -112,17 +112,17 @@ package enum ContainerdCheck {
         guard containerd.isDefault else {
             return check(
                 .warn, "is configured with the snapshotter chunkd, but has another default",
-                "make it the default: docs/install/containerd.md")
+                "make it the default: docs/install/host.md")
         }
         guard containerd.annotates else {
             return check(
                 .fail, "does not tell snapshotters which image a layer belongs to: native images fail",
-                "set disable_snapshot_annotations = false: docs/install/containerd.md")
+                "set disable_snapshot_annotations = false: docs/install/host.md")
         }
         guard containerd.hasRoot else {
             return check(
                 .warn, "uses chunkd for all containers, but cannot tell the kubelet where images are stored",
-                "set root in [proxy_plugins.chunkd.exports]: docs/install/containerd.md")
+                "set root in [proxy_plugins.chunkd.exports]: docs/install/host.md")
         }
         return check(.ok, "uses chunkd for all containers")
     }
