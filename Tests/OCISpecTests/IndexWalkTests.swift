@@ -43,7 +43,8 @@ struct IndexWalkTests {
             entries[position].platform = try JSONDecoder().decode(Platform.self, from: Data(text.utf8))
         }
         // The features survive encoding.
-        let index = try JSONDecoder().decode(ImageIndex.self, from: JSONEncoder().encode(ImageIndex(manifests: entries)))
+        let index = try JSONDecoder().decode(
+            ImageIndex.self, from: JSONEncoder().encode(ImageIndex(manifests: entries)))
         let wanted = try Platform("linux/amd64")
         #expect(try index.select(wanted).size == 2)
         for platforms in [wanted.runnable, nil] {
