@@ -69,7 +69,13 @@ package struct RangeRequest: Sendable {
 
 extension RegistryClient {
     /// Stores the files of a manifest, which has a part of a model, and shares them with peers.
-    package typealias FileIntake = @Sendable (FetchedManifest) async throws -> Void
+    ///
+    /// With Swift 6.3, an optimized program crashes when it binds a task-local value whose type is a bare closure.
+    package struct FileIntake: Sendable {
+        package let store: @Sendable (FetchedManifest) async throws -> Void
+
+        package init(store: @escaping @Sendable (FetchedManifest) async throws -> Void) { self.store = store }
+    }
 
     /// An origin that must read a model to produce its manifest passes the finished files to this, one call at a time.
     @TaskLocal package static var fileIntake: FileIntake?

@@ -61,7 +61,7 @@ final class FinishedObjects: Sendable {
                     while let batch = await next() {
                         await record(batch)
                         let files = batch.map { FileList.File(path: $0.id.hex, size: $0.size, digest: $1) }
-                        try await intake(try FetchedManifest(try FileList(files: files, annotations: [:])))
+                        try await intake.store(try FetchedManifest(try FileList(files: files, annotations: [:])))
                         state.withLock { $0.shared += batch.map(\.object.id) }
                     }
                 }

@@ -43,7 +43,7 @@ extension ImageOpener {
     ) {
         let early = EarlyFiles(self)
         // Tasks that the origin starts inherit the closure, and may outlive this call.
-        let intake: RegistryClient.FileIntake = { [weak early] in
+        let intake = RegistryClient.FileIntake { [weak early] in
             try await early?.store($0, of: try Reference(text), for: requester)
         }
         let found = try await RegistryClient.$fileIntake.withValue(intake) {
