@@ -28,6 +28,8 @@ struct ClusterIndexStore: Sendable {
     private static let maxFileSize: Int = 128 << 10
 
     private var cache: IndexCache
+    /// A pull needs its image's links for every part of every layer.
+    private var lastLinks: (file: [UInt8], links: [Link]) = ([], [])
 
     init(_ cache: IndexCache) { self.cache = cache }
 
@@ -42,9 +44,10 @@ struct ClusterIndexStore: Sendable {
 
     /// Nil unless the record and all parts are in the cache.
     mutating func record(_ name: Digest) -> Record? {
-        guard let record: Record = read(name), record.parts.parts.allSatisfy({ cache.use($0.digest) }) else {
-            return nil
-        }
+        guard let file = cache.contents(of: name, limit: Self.maxFileSize),
+            let record = try? OCIJSON.decode(Record.self, from: file),
+            record.parts.parts.allSatisfy({ cache.use($0.digest) })
+        else { return nil }
         return record
     }
 
@@ -140,10 +143,10 @@ struct ClusterIndexStore: Sendable {
 
     private static func name(ofImage image: Digest) -> Digest { SHA256.hash(Array("image \(image)".utf8)) }
 
-    private mutating func links(of image: Digest) -> [Link] { read(Self.name(ofImage: image)) ?? [] }
-
-    private mutating func read<Value: Decodable>(_ name: Digest) -> Value? {
-        cache.contents(of: name, limit: Self.maxFileSize).flatMap { try? OCIJSON.decode(Value.self, from: $0) }
+    private mutating func links(of image: Digest) -> [Link] {
+        let file = cache.contents(of: Self.name(ofImage: image), limit: Self.maxFileSize) ?? []
+        if file != lastLinks.file { lastLinks = (file, (try? OCIJSON.decode([Link].self, from: file)) ?? []) }
+        return lastLinks.links
     }
 
     private mutating func write(_ part: [UInt8], _ mediaType: String) throws -> Descriptor {

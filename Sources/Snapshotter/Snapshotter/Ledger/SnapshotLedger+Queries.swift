@@ -6,16 +6,12 @@ internal import Synchronization
 extension SnapshotLedger {
     /// A snapshot and its ancestors, nearest first; `notFound` when it is not there.
     package func chain(_ name: String) async throws -> [SnapshotRecord] {
-        try await read { try Self.chain(name, $0) }
+        try await read { [self] in try chain(name, $0) }
     }
 
     package func record(_ name: String) async throws -> SnapshotRecord {
         if let known: SnapshotRecord = committed.withLock({ $0[name] }) { return known }
-        return try await read { [self] database in
-            let record: SnapshotRecord = try Self.record(name, database)
-            committed.withLock { $0.note(record) }
-            return record
-        }
+        return try await read { [self] in try remembered(name, $0) }
     }
 
     /// Snapshots with numbers above `id`, at most `limit`, in order of their numbers.

@@ -88,11 +88,11 @@ package final class SnapshotLedger: Sendable {
     /// Adds a snapshot. Its parent must exist and be committed. Its name must be new.
     /// - Returns: the snapshot with its number, and its ancestors, nearest first.
     package func add(_ record: SnapshotRecord) async throws -> (SnapshotRecord, ancestors: [SnapshotRecord]) {
-        let result = try await write { database in
+        let result = try await write { [self] database in
             guard try Self.id(of: record.name, database) == nil else {
                 throw SnapshotError(.exists, "snapshot \(record.name) already exists")
             }
-            let ancestors = try record.parent.map { try Self.chain($0, database) } ?? []
+            let ancestors = try record.parent.map { try chain($0, database) } ?? []
             if let parent = ancestors.first, parent.kind != .committed {
                 throw SnapshotError(
                     .precondition, "parent \(parent.name) is \(parent.kind.rawValue), expected committed")
@@ -252,13 +252,21 @@ package final class SnapshotLedger: Sendable {
         return record
     }
 
-    static func chain(_ name: String, _ database: Database) throws -> [SnapshotRecord] {
-        var chain = [try record(name, database)]
+    /// Like `record`, but reads a committed snapshot only once.
+    func remembered(_ name: String, _ database: Database) throws -> SnapshotRecord {
+        if let known = committed.withLock({ $0[name] }) { return known }
+        let record = try Self.record(name, database)
+        committed.withLock { $0.note(record) }
+        return record
+    }
+
+    func chain(_ name: String, _ database: Database) throws -> [SnapshotRecord] {
+        var chain = [try remembered(name, database)]
         while let parent = chain.last?.parent {
-            guard chain.count < maxDepth else {
-                throw SnapshotError(.precondition, "snapshot \(name) has more than \(maxDepth) ancestors")
+            guard chain.count < Self.maxDepth else {
+                throw SnapshotError(.precondition, "snapshot \(name) has more than \(Self.maxDepth) ancestors")
             }
-            chain.append(try record(parent, database))
+            chain.append(try remembered(parent, database))
         }
         return chain
     }
