@@ -1,5 +1,6 @@
 """BuildKit makes the same layers as on overlayfs, and finds each step's changes without reading the base."""
 
+import subprocess
 import tarfile
 
 import pytest
@@ -99,3 +100,17 @@ def test_a_pipeline_attaches_a_trace(scene):
     with Host(scene.disk / "first-node", scene.registry) as host:
         host.containerd.pull(image)
         rig.until(TIMEOUT, "the trace is replayed", lambda: '"access trace replayed"' in host.log("chunkd"))
+
+
+def test_a_canceled_pipeline_attaches_no_trace(scene):
+    """chunkctl gets SIGTERM, as from a canceled job, after the command's first reads."""
+    image = scene.image(docker.shell_layer(), is_indexed=True)
+    with Host(scene.disk / "canceled-pipeline", scene.registry) as host, docker.on_chunkd(host) as daemon:
+        start = daemon.command("run", "--rm", "--network", "none", image.reference, "/bin/true")
+        record = host.command("chunkctl", "trace", "record", image.reference, "--attach", "--config", host.config,
+                              "--", "sh", "-ec", '"$@"; kill $PPID; exec sleep 60', "-", *start)
+        done = subprocess.run(record, cwd=host.directory, capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        assert done.returncode == 1 and "written, but not attached" in done.stderr, done
+        shown = subprocess.run(host.command("chunkctl", "trace", "show", image.reference, "--config", host.config),
+                               capture_output=True, text=True, timeout=TIMEOUT, check=False)
+        assert "no trace is attached" in shown.stderr, shown
