@@ -96,10 +96,10 @@ struct TraceRecordCommand: AsyncParsableCommand {
                 progress.show(report)
             }
         }
-        var status: Int32?
+        var ending: Ending = .over
         // The stream ends without a report when the recording is refused. COMMAND is not run then.
         for await _ in begun {
-            do { status = try await untilOver(recording, request, client) } catch {
+            do { ending = try await untilOver(recording, request, client) } catch {
                 recording.cancel()
                 throw error
             }
@@ -108,12 +108,23 @@ struct TraceRecordCommand: AsyncParsableCommand {
         let reply = try await recording.value
         progress.end()
         try destination.write(reply.trace)
+        var status: Int32?
+        if case .exited(let code) = ending { status = code }
+        // Without COMMAND, an interrupt is the usual end of a recording.
+        let isCanceled: Bool = attach && !command.isEmpty && ending == .interrupted
         var output = TraceRecordOutput(reply, file: path, commandStatus: status)
         var text = TraceText.recorded(output)
-        // The trace of a start that has failed would replace a good one.
-        if let pusher, status ?? 0 == 0 {
+        // The trace of a start that has failed or was canceled would replace a good one.
+        if let pusher, status ?? 0 == 0, !isCanceled {
             let trace = try AccessTrace(decoding: Array(reply.trace.utf8))
-            let attached = try await TraceAttachCommand.attach(trace, to: reference, pusher)
+            let attached: TraceAttachOutput
+            do { attached = try await TraceAttachCommand.attach(trace, to: reference, pusher) } catch {
+                // A second recording would miss the chunks that are now cached.
+                if path != "-" {
+                    Console.note("chunkctl: to retry the push, run chunkctl trace attach \(reference) \(path)")
+                }
+                throw error
+            }
             output.artifactDigest = attached.artifactDigest
             text += "\n" + TraceText.attached(attached, trace)
         }
@@ -122,33 +133,44 @@ struct TraceRecordCommand: AsyncParsableCommand {
             let outcome = attach ? "written, but not attached" : "written"
             throw ToolError("command", "\(command[0]) exited with status \(status); the trace was \(outcome)")
         }
+        if isCanceled {
+            throw ToolError("command", "\(command[0]) was interrupted; the trace was written, but not attached")
+        }
+    }
+
+    private enum Ending: Equatable, Sendable {
+        /// COMMAND ended by itself, with this status.
+        case exited(Int32)
+        case interrupted
+        /// `--for` has passed, or the agent has ended the recording.
+        case over
     }
 
     /// Waits for the first of COMMAND's end, `--for`, an interrupt and the recording's own end, then ends the
-    /// recording. Returns COMMAND's exit status if it ended by itself.
+    /// recording. Returns which of them came first.
     private func untilOver(
         _ recording: Task<TraceReply, any Error>, _ request: TraceRequest, _ client: ControlClient
-    ) async throws -> Int32? {
+    ) async throws -> Ending {
         let limit = try duration()
         let child = command.isEmpty ? nil : try ChildProcess.start(command)
-        return await withTaskGroup(of: Int32?.self) { group in
+        return await withTaskGroup(of: Ending.self) { group in
             group.addTask {
                 _ = await recording.result
-                return nil
+                return .over
             }
             group.addTask {
                 await Interrupts.first()
-                return nil
+                return .interrupted
             }
             if let limit {
                 group.addTask {
                     // Only a cancellation cuts this sleep short, when another task ended first.
                     try? await Task.sleep(for: limit)
-                    return nil
+                    return .over
                 }
             }
-            if let child { group.addTask { await child.wait() } }
-            let first = await group.next() ?? nil
+            if let child { group.addTask { Ending.exited(await child.wait()) } }
+            let first: Ending = await group.next() ?? .over
             do { _ = try await client.endTrace(request) } catch { recording.cancel() }
             group.cancelAll()
             return first
