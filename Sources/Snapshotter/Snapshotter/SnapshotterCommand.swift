@@ -65,6 +65,7 @@ package struct SnapshotterCommand: ParsableCommand {
 
     /// Time limit for calls that are under way when the program is told to end.
     private static let graceMilliseconds = 5000
+    private static let removedFlag: String = "--id-maps-skip-submounts"
 
     package init() {}
 
@@ -72,6 +73,9 @@ package struct SnapshotterCommand: ParsableCommand {
     package static func start() -> Never {
         StandardStreams.open()
         do {
+            if CommandLine.arguments.contains(removedFlag) {
+                throw ValidationError("\(removedFlag) has been removed: omit it")
+            }
             var command = try parseAsRoot()
             try command.run()
         } catch {
