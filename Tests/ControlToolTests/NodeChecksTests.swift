@@ -43,6 +43,16 @@ import Testing
         #expect(NodeChecks.stateDirectory("/s", kind: .ext4, freeBytes: 1 << 20).status == .warn)
     }
 
+    @Test func theLimitOfOpenFilesIsTheLowestOfChunkgatesProcesses() {
+        func limits(_ hard: Int) -> String {
+            "Max processes             7      8      processes\nMax open files            512    \(hard)   files\n"
+        }
+        let low: DoctorCheck? = NodeChecks.openFiles(processLimits: [limits(524_288), limits(4096)])
+        #expect(low?.status == .warn && low?.found.hasPrefix("chunkgate's hard limit is 4096") == true)
+        #expect(NodeChecks.openFiles(processLimits: [limits(524_288), ""])?.status == .ok)
+        #expect(NodeChecks.openFiles(processLimits: []) == nil)
+    }
+
     @Test func limitsAreJudged() {
         #expect(NodeChecks.openFiles(hardLimit: 1 << 20).status == .ok)
         #expect(NodeChecks.openFiles(hardLimit: 1024).status == .warn)
