@@ -12,7 +12,8 @@ package enum NodeChecks {
         let release = HostSystem.release
         var checks = [kernel(release: release), fanotify(), erofs(release: release)]
         checks.append(stateDirectory(settings.stateDirectory))
-        checks.append(openFiles(hardLimit: DescriptorLimit.hard))
+        let gates: [Int] = (try? SupportSources.pids(named: "chunkgate")) ?? []
+        if let files = openFiles(processLimits: gates.map { text("/proc/\($0)/limits") }) { checks.append(files) }
         let maxGroups: Int? = Int(text("/proc/sys/fs/fanotify/max_user_groups").filter { !$0.isWhitespace })
         checks.append(groups(limit: maxGroups))
         checks.append(SocketChecks.gate(settings.gateSocket))
@@ -169,11 +170,26 @@ package enum NodeChecks {
             advice: "their images are pulled in full; to trust one again, remove the file that names it in \(path)")
     }
 
+    /// Judges the lowest hard limit of chunkgate's processes. Nil if none is known.
+    /// - Parameter processLimits: the text of /proc/PID/limits for each process.
+    package static func openFiles(processLimits: [String]) -> DoctorCheck? {
+        var hardLimits: [UInt64] = []
+        let text: String = processLimits.joined(separator: "\n")
+        for line in text.split(whereSeparator: \.isNewline) where line.hasPrefix("Max open files") {
+            // The name's three words are followed by the soft and the hard limit.
+            let fields: [Substring] = line.split(whereSeparator: \.isWhitespace)
+            if fields.count > 4, let limit = UInt64(fields[4]) { hardLimits.append(limit) }
+        }
+        guard let lowest: UInt64 = hardLimits.min() else { return nil }
+        return openFiles(hardLimit: lowest)
+    }
+
     /// An event needs a descriptor while it is answered. EMFILE would deny it (docs/internals/kernel.md, law 11).
     package static func openFiles(hardLimit: UInt64) -> DoctorCheck {
         let enough = hardLimit >= 65536
         return DoctorCheck(
-            name: "open files", status: enough ? .ok : .warn, found: "hard limit \(hardLimit)",
+            name: "open files", status: enough ? .ok : .warn,
+            found: "chunkgate's hard limit is \(hardLimit); it needs 65536",
             advice: enough
                 ? ""
                 : "raise it to 65536 or more with LimitNOFILE= in chunkgate's unit, and for systemd itself if needed: "
