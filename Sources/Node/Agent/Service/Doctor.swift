@@ -134,9 +134,14 @@ struct Doctor {
                     + "mounts of \(lost) images died when chunkgate was killed or their connection was aborted",
                 advice: "restart their containers, and unmount and mount their directories; chunkgate's log lists them")
         }
-        let reason = KernelDoctor.engineReason(counters)
-        let text = counters[.deviceFiles] ?? 0 == 0 ? "the fastest engine; \(reason)" : "\(reason); fanotify is faster"
-        return DoctorCheck(name: "engine", status: .ok, found: found + text)
+        let summary: String =
+            switch EngineName(counters: counters) {
+            case .fanotify: "the fastest engine"
+            case .loop: "reads go through FUSE and loop devices; fanotify is faster"
+            case .auto, .fuse, .tree: "reads go through FUSE; fanotify is faster"
+            }
+        let reason: String = KernelDoctor.engineReason(counters)
+        return DoctorCheck(name: "engine", status: .ok, found: "\(found)\(summary). \(reason)")
     }
 
     private func integrityCheck(_ counters: [GateProtocol.Counter: UInt64]?) -> DoctorCheck {

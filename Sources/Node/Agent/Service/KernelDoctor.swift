@@ -30,15 +30,14 @@ enum KernelDoctor {
     /// Why chunkgate has chosen its engine.
     static func engineReason(_ counters: [GateProtocol.Counter: UInt64]) -> String {
         switch counters[.engineReason].flatMap({ EngineReason(rawValue: $0) }) {
-        case .automatic: "chosen automatically"
-        case .configured: "chosen by gate.engine"
-        case .inherited: "kept from an earlier start of chunkgate, whose mounts may need it"
-        case .kernel: "this kernel cannot mount EROFS from files, or has a defect"
-        case .noDescriptorStore:
-            "chunkgate runs without systemd's descriptor store, so with fanotify a kill could make reads return zeros"
+        case .automatic: "Chosen because this node supports it"
+        case .configured: "Chosen by the setting gate.engine"
+        case .inherited: "Kept because images that were mounted before chunkgate restarted may need it"
+        case .kernel: "Chosen because this kernel cannot mount EROFS from files, or has a defect"
+        case .noDescriptorStore: "Chosen because fanotify is safe only when chunkgate runs as its systemd service"
         case .noEvents:
-            "the kernel or the state directory lacks pre-content events, or an earlier start's mounts needed this engine"
-        case nil: "this chunkgate does not say why"
+            "Chosen because fanotify does not work with this kernel, stateDir's file system or the existing mounts"
+        case nil: "This version of chunkgate does not say why it was chosen"
         }
     }
 
