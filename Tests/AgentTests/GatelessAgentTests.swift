@@ -31,6 +31,8 @@ import Testing
             #expect(try await agent.service.residency().images.isEmpty)
             _ = try await agent.service.faults()
             #expect(try await agent.service.doctor().checks.filter { $0.status == .fail } == [])
+            let names: [String] = try await agent.service.doctor().checks.map(\.name)
+            #expect(Set(names).isDisjoint(with: ["gate", "sources", "images", "integrity", "engine"]), "\(names)")
             let image: String = "a.example/app:1"
             let explained = await #expect(throws: ControlError.self) {
                 try await agent.service.explain(ExplainRequest(subject: image))
