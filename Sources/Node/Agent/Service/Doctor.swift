@@ -32,23 +32,27 @@ struct Doctor {
     private static let seeDamage: String = "; see docs/operate/storage.md, Damaged databases"
 
     func examine() async -> DoctorReply {
-        var checks = [gateCheck(), catalogueCheck(), await spaceCheck()]
+        // A mirror-only node has no gate and mounts no image.
+        var checks: [DoctorCheck] = gate.isAbsent ? [] : [gateCheck()]
+        checks += [catalogueCheck(), await spaceCheck()]
         let snapshot = await fetchQueue.snapshot()
-        checks.append(
-            snapshot.quarantined.isEmpty
-                ? DoctorCheck(name: "sources", status: .ok, found: "no blob is quarantined")
-                : DoctorCheck(
+        if !snapshot.quarantined.isEmpty {
+            checks.append(
+                DoctorCheck(
                     name: "sources", status: .fail,
                     found: "corrupt data for \(snapshot.quarantined.map(\.blob.description).joined(separator: ", "))",
                     advice: "check the registry's storage and every cache in front of it; see docs/operate/alerts.md"
                 ))
+        } else if !gate.isAbsent {
+            checks.append(DoctorCheck(name: "sources", status: .ok, found: "no blob is quarantined"))
+        }
         let counters = try? await gate.counters()
         if !gate.isAbsent { checks.append(integrityCheck(counters)) }
         if let counters {
             checks += [engineCheck(counters), KernelDoctor.check(counters)]
             if let check = KernelDoctor.fuseCheck(counters, release: HostSystem.release) { checks.append(check) }
         }
-        checks.append(await completionCheck())
+        if !gate.isAbsent { checks.append(await completionCheck()) }
         if let damage = snapshots.ledgerDamage { checks.append(ledgerCheck(damage)) }
         if counters != nil { checks.append(await outageCheck()) }
         if let cluster { checks += ClusterDoctor.checks(cluster.peers(), denied: cluster.deniedCount) }
@@ -67,8 +71,7 @@ struct Doctor {
     }
 
     private func gateCheck() -> DoctorCheck {
-        if gate.isAbsent { return DoctorCheck(name: "gate", status: .ok, found: "none: this node is only a mirror") }
-        return gate.current != nil
+        gate.current != nil
             ? DoctorCheck(name: "gate", status: .ok, found: "connected to \(gateSocket)")
             : DoctorCheck(
                 name: "gate", status: .fail, found: "no connection to \(gateSocket)",
