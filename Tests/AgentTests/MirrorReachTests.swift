@@ -20,6 +20,16 @@ import Testing
         #expect(found.count == 1 && found[0].hasPrefix("the agent cannot reach blocked (connect_timeout)"))
     }
 
+    @Test func aHostThatIsNoLongerAskedIsNotReported() {
+        let metrics = AgentMetrics()
+        for (host, result) in [("blocked", TransferError.Code.connect.rawValue), ("locked", "unauthorized")] {
+            metrics.observe(.exchange(host: host, operation: .blob, result: result, bytes: 0, elapsed: .zero))
+        }
+        let now: ContinuousClock.Instant = .now
+        #expect(MirrorReach.checks(of: metrics.hosts, now: now.advanced(by: .seconds(82_800))).count == 2)
+        #expect(MirrorReach.checks(of: metrics.hosts, now: now.advanced(by: .seconds(90_000))).isEmpty)
+    }
+
     @Test func aHostThatHasDeniedEveryDownloadIsReported() {
         let metrics = AgentMetrics()
         for (host, result) in [("locked", "unauthorized"), ("challenging", "unauthorized"), ("challenging", "ok")] {
