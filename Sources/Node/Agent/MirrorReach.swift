@@ -9,6 +9,8 @@ enum MirrorReach {
     private static let failures: [TransferError.Code] = [
         .nameResolution, .connect, .connectTimeout, .connectionReset, .tls, .certificate, .proxy,
     ]
+    /// A host that has not been asked for this long counts as unused. It is long because a node may pull rarely.
+    private static let unusedAfter: Duration = .seconds(86_400)
 
     /// containerd asks the mirror first for every blob, so a firewall that drops packets would delay each of them.
     /// Requests for manifests ignore an open circuit, and close it once the registry responds.
@@ -33,8 +35,11 @@ enum MirrorReach {
 
     /// A warning for each host that has failed and never responded, or has denied every download. That includes token
     /// servers and blob stores, and registries that no setting names.
-    static func checks(of hosts: [String: AgentMetrics.HostContact]) -> [DoctorCheck] {
+    static func checks(
+        of hosts: [String: AgentMetrics.HostContact], now: ContinuousClock.Instant = .now
+    ) -> [DoctorCheck] {
         hosts.sorted { $0.key < $1.key }.compactMap { host, contact in
+            guard contact.lastRequest.duration(to: now) < unusedAfter else { return nil }
             if contact.blobs.granted == 0, contact.blobs.denied > 0 {
                 return DoctorCheck(
                     name: "offload", status: .warn,

@@ -185,6 +185,7 @@ package final class AgentMetrics: Sendable {
 
     /// How the requests to one host have ended: a registry, a token server or a blob store.
     package struct HostContact: Sendable {
+        package var lastRequest: ContinuousClock.Instant = .now
         package var responses: UInt64 = 0
         package var failures: [TransferError.Code: UInt64] = [:]
         /// The requests for blobs that it has served or redirected, and those that it has denied.
@@ -281,6 +282,7 @@ package final class AgentMetrics: Sendable {
             } else {
                 seen.hosts[host, default: HostContact()].responses += 1
             }
+            seen.hosts[host]?.lastRequest = ContinuousClock.now
         }
     }
 
