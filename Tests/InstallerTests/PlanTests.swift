@@ -242,6 +242,30 @@ import Testing
         #expect(node.settings == nil && node.startsPods)
     }
 
+    @Test func aBackOutAsksForNoReboot() async throws {
+        func asksForReboot(_ variables: [String: String], _ options: String) async throws -> Bool {
+            let node = try ModelNode(.kubeadm)
+            let desired = try DesiredState(.install, variables: [:])
+            let common: String = "--state-dir \(desired.stateDirectory) --run-dir \(desired.runDirectory)"
+            node.change = { $0.release.gateOptions = .given("\(common) --deadline 30s --agent-away-deadline 10m") }
+            try await node.run()
+            let written: String = try #require(node.disk[node.paths.gateOptions])
+            let arguments: [String] = String(written.dropFirst("OPTIONS=".count)).words
+            let command: [String] = [node.paths.program("chunkgate")] + arguments
+            node.change = { observed in
+                observed.gateCommand = command
+                observed.release.gateOptions = .given("\(common) \(options)")
+            }
+            try await node.run(.install, variables)
+            return node.said.contains { $0.contains("reboot this node") }
+        }
+        let shorter: String = "--deadline 30s --agent-away-deadline 2m"
+        #expect(try await asksForReboot(Self.off, shorter) == false)
+        #expect(try await asksForReboot(["LEAVING": "true"], shorter) == false)
+        #expect(try await asksForReboot([:], shorter) == true)
+        #expect(try await asksForReboot(Self.off, "--deadline 5s --agent-away-deadline 2m") == true)
+    }
+
     @Test func aGateWithOtherDirectoriesIsReplacedOnlyWhenUnused() async throws {
         let node = try await installed()
         let command = ["/opt/chunkd/bin/chunkgate", "--state-dir", "/data/old"]
