@@ -143,14 +143,26 @@ enum Installation {
         draft.add(.restart(Units.lease))
     }
 
+    /// Whether the gate that runs with `command` lacks options that matter to this node.
+    private static func needsReboot(_ command: [String], for options: [String], _ desired: DesiredState) -> Bool {
+        guard !command.isEmpty, !desired.isLeaving else { return false }
+        var running: [String] = Array(command.dropFirst())
+        // The chart lengthens this deadline while pods use chunkd. After a back-out, the longer one does no harm.
+        if !desired.isDefault, !desired.hasDriver, let wanted = options.flag("agent-away-deadline"),
+            let index = running.firstIndex(of: "--agent-away-deadline"), index + 1 < running.count
+        {
+            running[index + 1] = wanted
+        }
+        return running != options
+    }
+
     private static func runGate(_ draft: inout Draft, options: String?) {
         if draft.node.activeUnits.contains(Units.gate) {
             if draft.isDue(Units.gate) {
                 draft.add(.say("upgrading: replacing the worker process; the new one serves the blocked reads"))
                 draft.add(.reload(Units.gate))
             }
-            if let options, !draft.node.gateCommand.isEmpty, Array(draft.node.gateCommand.dropFirst()) != options.words
-            {
+            if let options, needsReboot(draft.node.gateCommand, for: options.words, draft.desired) {
                 draft.add(.say("the values under chunkd.gate changed: reboot this node to apply them (\(options))"))
             }
         } else {
