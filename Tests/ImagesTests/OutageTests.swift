@@ -3,6 +3,7 @@ import ChunkCore
 import FetchScheduling
 import Glibc
 import LinuxSystem
+import OCISpec
 import Settings
 import Telemetry
 import TestSupport
@@ -62,6 +63,15 @@ import Testing
             await agent.images.stranded.report()
             #expect(agent.metrics.strandedImages.value == 0)
         }
+    }
+
+    @Test func theReasonNamesTheKindOfSource() {
+        func reason(_ loss: Loss, _ origin: OriginKind) -> String {
+            StrandedImages.describe(loss, of: image.blob, from: origin)
+        }
+        #expect(reason(.refused, .registry).hasPrefix("its registry no longer has blob"))
+        #expect(reason(.refused, .bucket).hasPrefix("its bucket no longer has one of its files"))
+        #expect(reason(.damaged, .hub).hasPrefix("the Hub sends corrupt data"))
     }
 
     @Test func aRepositoryThatOnlyTheMirrorHasSeenIsASourceAfterARestartToo() async throws {
