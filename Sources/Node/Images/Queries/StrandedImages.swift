@@ -51,15 +51,25 @@ package final class StrandedImages {
     private func reason(_ digest: Digest, _ state: ImageTable.State, _ lost: [BlobKey: Loss]) -> String? {
         if table.status(of: digest).isRefused { return "its origin or its chunk indexes cannot be loaded" }
         for key in state.keys {
-            switch lost[key] {
-            case .refused:
-                return "its registry no longer has blob \(key.blob.short) or denies access, and no peer has it"
-            case .damaged: return "its registry sends corrupt data for blob \(key.blob.short), and no peer has it"
-            case .unavailable: return "no source has delivered blob \(key.blob.short) for ten minutes"
-            case nil: continue
-            }
+            guard let loss: Loss = lost[key] else { continue }
+            return Self.describe(loss, of: key.blob, from: state.repository?.originKind ?? .registry)
         }
         return space.tooLarge[digest].map { "the disk has no room for its remaining \(($0 + (1 << 20) - 1) >> 20) MiB" }
+    }
+
+    nonisolated static func describe(_ loss: Loss, of blob: Digest, from origin: OriginKind) -> String {
+        let source: String =
+            switch origin {
+            case .registry: "its registry"
+            case .hub: "the Hub"
+            case .bucket: "its bucket"
+            }
+        let data: String = origin == .registry ? "blob \(blob.short)" : "one of its files (blob \(blob.short))"
+        switch loss {
+        case .refused: return "\(source) no longer has \(data) or denies access, and no peer has it"
+        case .damaged: return "\(source) sends corrupt data for \(data), and no peer has it"
+        case .unavailable: return "no source has delivered \(data) for ten minutes"
+        }
     }
 
     /// Updates the metric, and reports each image once for as long as it stays stranded.
