@@ -1,5 +1,7 @@
 import ChunkCore
 import ControlAPI
+import ImageState
+import Images
 import LinuxSystem
 import RegistryClient
 import Settings
@@ -127,6 +129,11 @@ import Testing
             await expect(fixture, image, 0..<32)
             let complete = await #expect(throws: ControlError.self) { try await record(agent, image) {} }
             #expect(complete?.code == .conflict && complete?.hint.contains("chunkctl gc") == true)
+            agent.images.dependencies.reports.note(
+                ExplainedPull(layer: image.blob, method: "download", whyNotLazy: "no_index"), of: image.manifest)
+            let unindexed = await #expect(throws: ControlError.self) { try await record(agent, image) {} }
+            #expect(unindexed?.code == .conflict && unindexed?.message.contains("no usable lazy index") == true)
+            #expect(unindexed?.hint.contains("chunkctl image index") == true)
             #expect(try await !agent.service.endTrace(TraceRequest(reference: image.reference)).ended)
         }
     }
