@@ -71,6 +71,14 @@ final class TraceRecorder: Sendable {
         if let refusal { throw refusal }
     }
 
+    /// Whether the image's last pull downloaded a layer in full for want of an index.
+    private func lackedIndex(_ manifest: ResolvedManifest) -> Bool {
+        guard !manifest.isModel else { return false }
+        let reasons: [FullPullReason] = [.noIndex, .untrustedIndex, .unusableIndex]
+        let pulls: [ExplainedPull] = images.dependencies.reports.layers(of: manifest) ?? []
+        return pulls.contains { pull in reasons.contains { $0.rawValue == pull.whyNotLazy } }
+    }
+
     private func record(
         _ id: UInt64, _ manifest: ResolvedManifest, _ name: String?, _ request: TraceRequest,
         _ progress: @escaping ControlCall.Progress
@@ -80,6 +88,13 @@ final class TraceRecorder: Sendable {
         let chunks = info.chunkCount
         let resident = info.residentCount
         guard resident < chunks else {
+            if chunks > 0, lackedIndex(manifest) {
+                throw ControlError(
+                    .conflict,
+                    "\(request.reference) was downloaded in full, because it has layers with no usable lazy index",
+                    hint: "run chunkctl image index with a certificate that this node trusts. Then unmount the image, "
+                        + "run chunkctl gc, and record again")
+            }
             throw ControlError(
                 .conflict,
                 chunks == 0
