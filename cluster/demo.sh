@@ -168,7 +168,8 @@ for node in 1 2 3; do
     total=$((total + $(served "$node")))
     say "node $node: $(mib "$(fetched "$node" peer)") from peers, $(mib "$(served "$node")") from the registry"
 done
-say "three nodes read the whole image; the registry sent $(awk "BEGIN { printf \"%.2f\", $total / $size }") copies"
+copies=$(awk "BEGIN { printf \"%.2f\", $total / $size }")
+say "three nodes read the whole image; the registry sent $copies copies"
 [ "$total" -lt $((size * 3 / 2)) ] || fail "the registry sent more than one and a half copies"
 
 step "The whole cluster, seen from node 3: chunkctl images --cluster; chunkctl stat --cluster"
@@ -176,8 +177,9 @@ control 3 images --cluster | show
 printf '\n'
 control 3 stat --cluster | show
 printf '\n'
-say "ON THE WIRE includes the traffic between nodes. It can exceed PLAIN PULLS, the traffic without chunkd,"
-say "because peers in one zone send uncompressed data to waiting programs."
+say "PLAIN PULLS is what the registry would have sent without chunkd, and REGISTRY is what it did send."
+say "ON THE WIRE adds the traffic between nodes, which can be larger because it is not always compressed."
 
 CHUNKD_CLUSTER_DIR=$CLUSTER cluster/down
-printf '\ndemo: done in %s seconds\n' "$(($(date +%s) - started_at))"
+printf '\ndemo: done in %s seconds. Three nodes ran the image, and the registry sent %s copies of it instead of 3.\n' \
+    "$(($(date +%s) - started_at))" "$copies"

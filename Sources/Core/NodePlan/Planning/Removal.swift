@@ -61,6 +61,6 @@ enum Removal {
         draft.add(.remove(timer + programs + [paths.settings]))
         draft.add(.removeIfEmpty(paths.directory + "/bin"), .removeIfEmpty(paths.directory))
         draft.add(.removeIfEmpty(Paths.enabling(Units.lease).parentDirectory))
-        draft.add(.stop(Units.lease), .reloadSystemd, .say("chunkgate removed from this node"))
+        draft.add(.stop(Units.lease), .reloadSystemd, .say("chunkd has been removed from this node"))
     }
 }
