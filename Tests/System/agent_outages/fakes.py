@@ -8,6 +8,7 @@ import http.server
 import threading
 
 from rig.hub_cluster import HOST, REGISTRY, TIMEOUT
+from rig.slow_registry import SAMPLE
 
 PRIVATE = f"{HOST}:5001"
 USER, PASSWORD = "tenant", "s3cret"
@@ -82,7 +83,9 @@ class Forward(Handler):
             self.wfile.write(body[:count])
             body = body[count:]
         if body and released:
-            self.server.waiting[digest] += 1
+            # A layer's sample is read beside the config, before any download of the layer.
+            is_sample = "Range" in headers and len(body) == SAMPLE
+            self.server.waiting[digest] += not is_sample
             released.wait()
         return self.wfile.write(body)
 
