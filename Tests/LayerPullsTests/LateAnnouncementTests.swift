@@ -79,11 +79,11 @@ import Testing
             await nodes[0].cluster.partTable.join([held])
             held.isVerified.store(true, ordering: .releasing)
             // A join does not wait long for a slow node, so a busy machine may need another.
-            for _ in 0..<5 where record(of: nodes[0], about: image.id, on: nodes[4]) != .complete {
+            for _ in 0..<5 where !nodes[4].cluster.knowsCompleteCopy(of: image.id) {
                 nodes[4].cluster.partTable.remove(image.id, of: wanted)
                 await nodes[4].cluster.partTable.join([wanted])
             }
-            #expect(record(of: nodes[0], about: image.id, on: nodes[4]) == .complete)
+            #expect(nodes[4].cluster.knowsCompleteCopy(of: image.id))
         }
     }
 

@@ -102,22 +102,14 @@ import Testing
         try result.get()
     }
 
-    /// Waits until a node knows that another has all of an image.
-    private func expectComplete(_ image: PushedImage, at node: MirrorRig, seenBy other: MirrorRig) async throws {
-        let name = try #require(node.cluster?.own)
-        let isKnown = await off {
-            Wait.until(.seconds(20)) {
-                other.cluster?.view.state.withLock { state in
-                    state.index.records(of: name).contains { $0.record.state == .complete }
-                } ?? false
-            }
-        }
-        try #require(isKnown, "no peer hears that \(name) has the image")
+    /// Waits until a node knows that a peer has all of an image's first layer.
+    private func expectComplete(_ image: PushedImage, key: LayerKey, seenBy node: MirrorRig) async throws {
+        let id: WireID = PartSet(image.descriptor(1), key: key).id
+        try #require(await Wait.eventually(.seconds(20)) { node.cluster?.knowsCompleteCopy(of: id) == true })
     }
 
     private func expectAPeerGives(_ image: PushedImage, to node: MirrorRig) async throws {
-        let id: WireID = PartSet(image.descriptor(1), key: image.sampledKey(of: 1)).id
-        try #require(await Wait.eventually(.seconds(20)) { node.cluster?.knowsCompleteCopy(of: id) == true })
+        try await expectComplete(image, key: image.sampledKey(of: 1), seenBy: node)
         let found = try await node.blob(1, of: image, authorization: MirrorRig.good)
         #expect(found.body == image.blobs[1])
         #expect(node.bytes(from: "peer") == UInt64(image.blobs[1].count) && node.bytes(from: "registry") == 0)
@@ -186,7 +178,8 @@ import Testing
             try wrong.writeAll([image.blobs[1][500] ^ 1], at: 500)
             nodes[0].cluster?.partTable.answerAll(with: wrong)
             _ = try await nodes[1].manifest(image)
-            try await expectComplete(image, at: nodes[0], seenBy: nodes[1])
+            let secret = LayerKey.ManifestSecret(host: image.repository.registry, manifest: image.document)
+            try await expectComplete(image, key: secret.key(of: image.digests[1]), seenBy: nodes[1])
             #expect(try await nodes[1].blob(1, of: image).body == image.blobs[1])
             #expect(nodes[1].bytes(from: "registry") == 1_000_000 && nodes[1].bytes(from: "peer") == 1_000_000)
             #expect(nodes[1].metrics.fetchErrors["peer", "wrong_bytes"].value == 1)

@@ -16,6 +16,7 @@ import Testing
         let requests = EarlyRequests<String, Int>(lifetime: .milliseconds(10))
         for _ in 0..<2 {
             requests.begin("image") {
+                // A request that only its cancellation ends.
                 try? await Task.sleep(for: .seconds(60))
                 outcome.yield(Task.isCancelled)
                 return 0
