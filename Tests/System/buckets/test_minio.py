@@ -94,18 +94,22 @@ def test_outage(scene, moment):
 
 def test_restarted_indexer(scene):
     """Waiting nodes go on waiting."""
-    files, lock, pending = shards(scene), threading.Lock(), [True]
+    files, lock, restarted = shards(scene), threading.Lock(), threading.Event()
 
     def restart(request):
-        if request.client == HOST:
-            with lock:
-                if pending and pending.pop():
-                    scene.script("indexer", "stop")
-                    scene.script("indexer", "start")
+        if request.client != HOST or restarted.is_set():
+            return None
+        with lock:
+            if not restarted.is_set():
+                scene.script("indexer", "stop")
+                scene.script("indexer", "start")
+                restarted.set()
+        # Data sent to the stopped indexer would count as traffic.
+        return SLOW_DOWN
 
     scene.front.faults.before = restart
-    # What the first indexer has requested is lost.
-    burst(scene, files, copies=3.1)
+    burst(scene, files)
+    assert restarted.is_set()
     expect_equal(sum(scene.front.sent(node.address) > SAMPLES for node in scene.nodes), 1)
 
 
@@ -130,8 +134,8 @@ def test_throttled_samples(scene):
     scene.front.faults.before, scene.front.faults.rate = before, 100
     expect_files(Path(scene.volume(READER)["result"]["mountPath"]), files)
     expect_equal(len(refused), 40)
-    # A sample, the proof of access, and the download.
-    expect_at_most(scene.front.sent(), 3 * 200 * 500)
+    # A sample, the proof of access, and the download. The indexer may still be retrying another test's object.
+    expect_at_most(sum(request.sent for request in scene.front.log if f"/{scene.prefix}/" in request.key), 3 * 200 * 500)
     expect_at_most(sum(request.is_refused for request in scene.front.log), len(scene.front.log) / 2)
 
 
