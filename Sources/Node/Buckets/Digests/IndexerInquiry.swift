@@ -80,6 +80,8 @@ struct IndexerInquiry: Sendable {
             }
             pending.removeAll { digests[$0.id] != nil }
             if downloader == .you { return }
+            // An indexer that restarts forgets the other node's claim, and would accept this node's offer.
+            if downloader == .other { query.offersDownload = false }
             let done: UInt64 = zip(asked, states).reduce(finished) { $0 + min($1.1.done ?? 0, $1.0.object.size) }
             progress(done, available)
             if done > most { (most, lastProgress, failures) = (done, .now, 0) }
