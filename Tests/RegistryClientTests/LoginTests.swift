@@ -197,6 +197,15 @@ extension CredentialStore {
         await client.shutDown()
     }
 
+    @Test("a first login is used by the next request", arguments: [Location.directory, .authFile, .dockerConfig])
+    func firstLogin(place: Location) async throws {
+        let client = try client(place)
+        await #expect(throws: RegistryError.self) { try await read(client) }
+        try setNode(place, "one")
+        try await read(client)
+        await client.shutDown()
+    }
+
     @Test("a login that was accepted before, and is refused for a moment, is used again soon")
     func aBadMoment() async throws {
         try setNode(.dockerConfig, "one")

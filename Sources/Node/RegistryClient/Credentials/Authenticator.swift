@@ -109,6 +109,8 @@ final class Authenticator: Sendable {
     func answer(
         _ challenges: [AuthChallenge], _ key: TokenKey, rejected: String?, fetch: @escaping Fetch
     ) async throws(RegistryError) -> String {
+        // A login may have been written a moment ago.
+        logins.checkFilesAgain(key.login)
         for challenge in challenges {
             switch challenge {
             case .bearer(let realm, let service, _, _):

@@ -73,11 +73,14 @@ final class Logins: Sendable {
         let login = try await read(key, anew: isRefused)
         guard let login, refusal(of: login, key) != nil else { return login }
         // The right login may have been written a moment ago.
-        state.withLock { $0.kept[key]?.checked -= Self.checkInterval }
+        checkFilesAgain(key)
         let latest = try await read(key, anew: false)
         if let latest, let refusal = refusal(of: latest, key) { throw Self.error(latest, key.registry, refusal.pause) }
         return latest
     }
+
+    /// Makes the next lookup check the files, however recent the last check is.
+    func checkFilesAgain(_ key: Key) { state.withLock { $0.kept[key]?.checked -= Self.checkInterval } }
 
     /// The login that was last read.
     func latest(_ key: Key) -> Login? {
