@@ -165,7 +165,7 @@ def slow_down(bench: Bench) -> None:
         cluster.start(is_minio=True, is_throttled=True)
         runs: list[Run] = []
         for moment, begins in MOMENTS.items():
-            reference = cluster.publish(moment, SMALL_SIZE, SMALL_SHARDS)
+            reference = cluster.publish(f"model-{moment}", SMALL_SIZE, SMALL_SHARDS)
             cluster.front.faults.before = Outage(begins, 3)
             runs.append(cluster.with_chunkd(reference, cluster.nodes))
             for node in cluster.nodes:
