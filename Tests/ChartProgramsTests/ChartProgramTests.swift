@@ -135,7 +135,8 @@ import Testing
         let pulled = #""containerStatuses":[{"name":"pull","imageID":"sha256:1"}],"#
         cluster.set("\(FakeCluster.pods)/a", Fixture.pod(on: "a", status: pulled))
         try await task.value
-        #expect(output.text.hasSuffix("skipped, not ready: down\ndone\n") && cluster.writes.isEmpty)
+        let result = "the agents can be replaced: the settings are valid, and all nodes have the image, except down"
+        #expect(output.text.hasSuffix("skipped, not ready: down\n\(result)\n") && cluster.writes.isEmpty)
     }
 
     @Test(arguments: ["0.4.0", previousRelease, chunkdVersion])
@@ -206,6 +207,7 @@ import Testing
         try await task.value
         #expect(cluster.writes.count { $0.hasPrefix("DELETE") } == 5, "a later one could hit a rollback's hook")
         #expect(output.text.contains("\(Fixture.taint) from your node pools") && output.text.contains("KEY-: a\n"))
+        #expect(output.text.split(separator: "\n").last?.hasPrefix("chunkd can be uninstalled: no node needs") == true)
     }
 
     @Test func theUninstallerOfAnEarlierInstallationChangesNothing() async throws {
@@ -220,7 +222,7 @@ import Testing
             #"{"metadata":{"name":"chunkd-leave","creationTimestamp":"2027-01-01T12:00:00Z"}}"#)
         let task = Task { try await hook([:]).run(["leave"]) }
         defer { task.cancel() }
-        try #require(await eventually { output.text.contains("done") || !cluster.writes.isEmpty })
+        try #require(await eventually { output.text.contains("changes nothing") || !cluster.writes.isEmpty })
         #expect(output.text.contains("earlier installation") && cluster.writes.isEmpty, "\(cluster.writes)")
     }
 

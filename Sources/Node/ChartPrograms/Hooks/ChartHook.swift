@@ -5,7 +5,7 @@ import Kubernetes
 import Settings
 
 /// `chart-hook`: the jobs of the chart's hooks. DAEMONSET lists DaemonSets in NAMESPACE; the selector of the first
-/// matches the pods of all. Helm's `--timeout` bounds each job.
+/// matches the pods of all. Helm's `--timeout` bounds each job, and the last line of its log is its result.
 ///
 /// - `pulled`, before an upgrade or rollback: checks CONFIGURATION and the installed release, and waits until the pods
 ///   have pulled their image.
@@ -37,14 +37,15 @@ struct ChartHook: Sendable {
     }
 
     func run(_ arguments: [String]) async throws {
-        switch arguments {
-        case ["pulled"]: try await prepare()
-        case ["unblock"]: try await unblock()
-        case ["leave"]: try await leave()
-        default: throw ProgramError("usage: chart-hook pulled|unblock|leave", exitStatus: 2)
-        }
+        let result =
+            switch arguments {
+            case ["pulled"]: try await prepare()
+            case ["unblock"]: try await unblock()
+            case ["leave"]: try await leave()
+            default: throw ProgramError("usage: chart-hook pulled|unblock|leave", exitStatus: 2)
+            }
         await deleteStuckTwin()
-        say("done")
+        say(result)
     }
 
     /// JOB needs only one pod to succeed, but then waits for the other to stop, which a sick node never reports.
@@ -93,7 +94,7 @@ struct ChartHook: Sendable {
         throw ProgramError("\(refusal). Nothing was replaced", exitStatus: 2)
     }
 
-    private func prepare() async throws {
+    private func prepare() async throws -> String {
         try checkConfiguration()
         let agents = pod.words("AGENTS").map(KubernetesClient.escaped)
         for name in agents { try await checkRelease(of: name) }
@@ -119,6 +120,12 @@ struct ChartHook: Sendable {
             }
             try await disown(name)
         }
+        return "the agents can be replaced: the settings are valid, and all nodes have the image"
+            + Self.except(skipped)
+    }
+
+    private static func except(_ skipped: [String: NodeWait.Excuse]) -> String {
+        skipped.isEmpty ? "" : ", except \(abridged(Set(skipped.keys)))"
     }
 
     /// Each round starts from what the API server has, since the Job's other pod does the same.
@@ -154,25 +161,25 @@ struct ChartHook: Sendable {
         }
     }
 
-    private func unblock() async throws {
+    private func unblock() async throws -> String {
         for name in names {
             guard let change = try await daemonSet(name).unblockingPatch else { continue }
             say("sick nodes use up maxUnavailable of \(name): raising it until the next upgrade")
             try await patch(name, change)
             try await disown(name)
         }
+        return "no sick node blocks the rollout"
     }
 
-    private func leave() async throws {
+    private func leave() async throws -> String {
         let agents: Metadata = try await daemonSet(names[0]).metadata
         if try await isJobOlder(than: agents) {
-            return say("this Job belongs to an earlier installation, so it changes nothing")
+            return "this Job belongs to an earlier installation, so it changes nothing"
         }
         let owner = agents.annotations?["meta.helm.sh/release-name"]
         guard owner != nil || pod["ONLY_HELM_RELEASE"] != "true" else {
-            return say(
-                "Helm did not install the DaemonSet \(names[0]), so this is no uninstall: "
-                    + "render the chart with hooks.enabled=false")
+            return "Helm did not install the DaemonSet \(names[0]), so this is no uninstall: "
+                + "render the chart with hooks.enabled=false"
         }
         // Helm leaves the pods of tests and of failed hooks, whose containers would keep chunkd on their nodes. After
         // the wait, these names could belong to a rollback.
@@ -187,8 +194,9 @@ struct ChartHook: Sendable {
         for name in names where try await !daemonSet(name).isMirrorOnly {
             try await patch(name, DaemonSet.leavingPatch)
         }
-        _ = try await wait(for: .left, to: "complete their images (kubectl logs POD -c gate)")
+        let skipped = try await wait(for: .left, to: "complete their images (kubectl logs POD -c gate)")
         try await warnAboutTaints()
+        return "chunkd can be uninstalled: no node needs its agent any more" + Self.except(skipped)
     }
 
     /// Helm leaves the Job of a failed uninstall behind, and its pod starts as soon as the image can be pulled.
