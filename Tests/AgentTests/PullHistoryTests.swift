@@ -35,6 +35,23 @@ import Testing
         #expect(history.all?.map(\.seconds) == [1])
     }
 
+    @Test func volumesCountBesideThePullOfTheSameImage() {
+        for (reference, bytes) in [("r/a:1", nil), ("first", 9), ("second", 9)] as [(String, UInt64?)] {
+            history.begin(reference, image, volumeBytes: bytes)
+            history.finish(reference, image, as: .lazy, reason: nil)
+        }
+        history.count(5, isFromPeer: true, of: image)
+        #expect(history.all?.map(\.peerBytes) == [5])
+        #expect(history.facts.volumes.map { "\($0.mount.reference) \($0.mount.peerBytes)" } == ["first 5", "second 5"])
+    }
+
+    @Test func fallbacksAreLimited() {
+        for number in 0...PullHistory.maxFallbacks { history.noteFallback("r/a:\(number)", age: .seconds(number)) }
+        let fallbacks = history.facts.fallbacks
+        #expect(fallbacks.count == PullHistory.maxFallbacks && fallbacks.first?.age == .seconds(1))
+        #expect(history.all == nil)
+    }
+
     @Test func aSlowSourceProlongsThePull() {
         history.begin("r/a:1", image, now: start)
         history.finish("r/a:1", image, as: .lazy, reason: nil, now: start + .seconds(1))

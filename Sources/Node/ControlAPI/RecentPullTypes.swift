@@ -47,7 +47,8 @@ package struct RecentPull: Codable, Equatable, Sendable {
     /// Time until the pull could return. For `containerd` and `mirror`, time until the mirror had the last
     /// byte; nil if the mirror downloaded nothing.
     package var seconds: Double?
-    /// Bytes of the image that have come from peers so far, including those after the pull. Chunks count uncompressed.
+    /// Bytes of the image that have come from peers so far, including those after the pull. Chunks count with their share of
+    /// the layer's size in the registry.
     package var peerBytes: UInt64 = 0
     /// The same from registries and buckets, as transferred.
     package var originBytes: UInt64 = 0

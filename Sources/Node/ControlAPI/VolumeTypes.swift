@@ -4,6 +4,8 @@ package struct VolumeRequest: Codable, Hashable, Sendable {
     package var reference: String
     /// Nil for anonymous access. The node's credentials never prove access.
     package var credentials: VolumeCredentials?
+    /// The pod that gets an Event about the mount. It grants nothing.
+    package var podUID: String?
 
     package init(reference: String, credentials: VolumeCredentials? = nil) {
         self.reference = reference

@@ -42,25 +42,52 @@ import Testing
         let pull: KubeletPull = try #require(KubeletPull(try Fixture.decode(Self.event(image: image))))
         let query: String = PullQuery(pull, secondsAgo: 10, podUID: podUID).text
         #expect(!query.contains("example"), "names travel unencrypted")
-        return PullQuery.answer(query[...], from: pulls, pod: Self.agent, unixSeconds: 1000).status
+        return PullQuery.answer(query[...], from: PullFacts(pulls: pulls), pod: Self.agent, unixSeconds: 1000).status
     }
 
     /// - Parameter waits: what the agent reports of the image's reads at each question, in seconds.
     @Test(arguments: [([0], nil), ([2, 4], nil), ([0, 0, 9, 18], "waited 18 s")] as [([Double], String?)])
     func aPodGetsAnEventFromTheAgentOfItsOwnNode(waits: [Double], warning: String?) async throws {
         let questions = Mutex(0)
-        let cluster = FakeCluster()
-        let api = try await FakeAPIServer(cluster: cluster)
         let page: TelemetryServer.Page = { query in
             questions.withLock { number in
                 var pull: RecentPull? = try? Self.pull()
                 pull?.readWaitSeconds = waits[min(number, waits.count - 1)]
                 pull?.readWaitSource = "origin"
-                let answer = PullQuery.answer(query, from: [pull].compactMap(\.self), pod: Self.agent, unixSeconds: 990)
+                let answer = PullQuery.answer(
+                    query, from: PullFacts(pulls: [pull].compactMap(\.self)), pod: Self.agent, unixSeconds: 990)
                 if answer.status == 200 { number += 1 }
                 return answer
             }
         }
+        try await withController(page) { cluster, controller in
+            cluster.set("\(KubeletEvent.path)/1", Self.event(pod: "elsewhere", node: "b"))
+            cluster.set("\(KubeletEvent.path)/2", Self.event(image: "r.example/other:1", pod: "unknown"))
+            cluster.set("\(KubeletEvent.path)/3", #"{"metadata":{}}"#)
+            cluster.set("\(KubeletEvent.path)/4", Self.event())
+            let outcomes: MetricFamily<Counter> = controller.metrics.podEvents
+            let count: Int = warning == nil ? 1 : 2
+            try #require(await eventually { outcomes["created"].value == count && outcomes["unknown"].value == 2 })
+            try #require(await eventually { questions.withLock { $0 } >= 5 })
+            if let warning {
+                for part in ["uid-web", "Warning", "ChunkdSlowReads", "\(warning) for data from the registry"] {
+                    #expect(cluster.writes.last?.contains(part) == true, "\(cluster.writes)")
+                }
+            }
+            let write: String = try #require(cluster.writes.first)
+            #expect(cluster.writes.count == count && write.hasPrefix("POST /api/v1/namespaces/team/events "))
+            for part in ["uid-web", "spec.containers{app}", "ChunkdPulledInFull", "no lazy index", "75% of the 40 MiB"]
+            {
+                #expect(write.contains(part), "\(write)")
+            }
+        }
+    }
+
+    private func withController(
+        _ page: @escaping TelemetryServer.Page, _ body: (FakeCluster, Controller) async throws -> Void
+    ) async throws {
+        let cluster = FakeCluster()
+        let api = try await FakeAPIServer(cluster: cluster)
         let agent = try await TelemetryServer.start(
             host: "127.0.0.1", port: 0, group: MultiThreadedEventLoopGroup.singleton, registry: MetricsRegistry(),
             pages: [PullQuery.path: page], readiness: { .ready })
@@ -79,30 +106,51 @@ import Testing
             await eventually {
                 cluster.state.withLock { $0.watched.isSuperset(of: [KubeletEvent.path, FakeCluster.pods]) }
             })
-
-        cluster.set("\(KubeletEvent.path)/1", Self.event(pod: "elsewhere", node: "b"))
-        cluster.set("\(KubeletEvent.path)/2", Self.event(image: "r.example/other:1", pod: "unknown"))
-        cluster.set("\(KubeletEvent.path)/3", #"{"metadata":{}}"#)
-        cluster.set("\(KubeletEvent.path)/4", Self.event())
-        let outcomes: MetricFamily<Counter> = controller.metrics.podEvents
-        let count: Int = warning == nil ? 1 : 2
-        try #require(await eventually { outcomes["created"].value == count && outcomes["unknown"].value == 2 })
-        try #require(await eventually { questions.withLock { $0 } >= 5 })
-        if let warning {
-            for part in ["uid-web", "Warning", "ChunkdSlowReads", "\(warning) for data from the registry"] {
-                #expect(cluster.writes.last?.contains(part) == true, "\(cluster.writes)")
-            }
-        }
-        let write: String = try #require(cluster.writes.first)
-        #expect(cluster.writes.count == count && write.hasPrefix("POST /api/v1/namespaces/team/events "))
-        for part in ["uid-web", "spec.containers{app}", "ChunkdPulledInFull", "no lazy index", "75% of the 40 MiB"] {
-            #expect(write.contains(part), "\(write)")
-        }
-
+        try await body(cluster, controller)
         task.cancel()
         try await task.value
         await agent.stop()
         await api.server.stop()
+    }
+
+    /// The one Event that a pod gets after this Event of its kubelet.
+    private func expectEvent(after event: String, from facts: PullFacts, containing parts: [String]) async throws {
+        let page: TelemetryServer.Page = { PullQuery.answer($0, from: facts, pod: Self.agent, unixSeconds: 990) }
+        try await withController(page) { cluster, controller in
+            cluster.set("\(KubeletEvent.path)/1", event)
+            try #require(await eventually { controller.metrics.podEvents["created"].value > 0 })
+            #expect(cluster.writes.count == 1)
+            for part in parts { #expect(cluster.writes[0].contains(part), "\(cluster.writes)") }
+        }
+    }
+
+    @Test func aPullThatDownloadedNothingWarnsOfAnUnavailableRegistry() async throws {
+        let fallbacks = [7500, 60].map { PullFacts.Fallback("r.example/app:1", age: .seconds($0), unixSeconds: 988) }
+        try await expectEvent(
+            after: Self.event(), from: PullFacts(fallbacks: fallbacks),
+            containing: ["uid-web", "Warning", "ChunkdRegistryUnavailable", "was unavailable", "from 2 h ago"])
+    }
+
+    @Test func aPodWhoseImageWasPresentHearsOfItsVolumes() async throws {
+        let volumes = try ["uid-web", "uid-other"].map { PullFacts.Volume(try Self.pull($0, .lazy), bytes: 86 << 20) }
+        try await expectEvent(
+            after: Self.event(message: "Container image already present on machine"), from: PullFacts(volumes: volumes),
+            containing: ["uid-web", "ChunkdVolumeMounted", "A volume of 86 MiB was mounted lazily in 2.5 s", "75% of"])
+    }
+
+    @Test func onlyThePullsOwnFallbackCounts() throws {
+        let pull = try #require(KubeletPull(try Fixture.decode(Self.event())))
+        let query = PullQuery(pull, secondsAgo: 10, podUID: "agent-uid").text
+        func warns(_ reference: String, at time: Double = 988, _ pulls: [RecentPull] = []) -> Bool {
+            let facts = PullFacts(pulls: pulls, fallbacks: [.init(reference, age: .seconds(5), unixSeconds: time)])
+            let answer = PullQuery.answer(query[...], from: facts, pod: Self.agent, unixSeconds: 1000)
+            return PullSummary(answer: Array(answer.text.utf8))?.fallbackAge != nil
+        }
+        #expect(warns("r.example/app:1") && !warns("r.example/app:2"))
+        #expect(!warns("r.example/app:1", at: 900) && !warns("r.example/app:1", at: 995), "those of other pods")
+        let mirrored = try Self.pull("r.example/app", .mirror)
+        let manifest = "r.example/app@\(mirrored.manifestDigest)"
+        #expect(warns(manifest, [mirrored]) && !warns(manifest), "the registry may have resolved the tag")
     }
 
     @Test func onlyAKubeletsPullInItsOwnNamespaceCounts() throws {

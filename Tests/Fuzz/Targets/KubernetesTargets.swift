@@ -49,10 +49,15 @@ let kubernetesFuzzTargets: [FuzzTarget] = [
         require(reason.utf8.allSatisfy { (32...126).contains($0) }, "unsafe text for a terminal")
     }
     let pod = PodEnvironment(variables: [:])
-    require(PullQuery.answer(whole[...], from: [], pod: pod, unixSeconds: 0).status == 403, "a stranger is admitted")
+    require(
+        PullQuery.answer(whole[...], from: { fatalError("facts for a stranger") }(), pod: pod, unixSeconds: 0).status
+            == 403, "a stranger is admitted")
     require((0...KubeletPull.maxSeconds).contains(KubeletPull.seconds(in: whole[...]) ?? 0), "too long a pull")
     if let summary = PullSummary(answer: bytes), let image = try? Reference("r.example/app") {
         require(summary.message(about: image).utf8.count <= 256, "too long a message")
+        require(summary.message(about: nil).utf8.count <= 256, "too long a message about volumes")
+        let warning = summary.fallbackAge.map { PullSummary.warning(about: image, fallbackAge: $0) }
+        require(warning?.utf8.count ?? 0 <= 256, "too long a warning")
     }
     let text: String
     switch ControllerProtocol.answer(status: 503, body: bytes) {

@@ -21,6 +21,8 @@ final class Mounter: Sendable {
 
     private typealias Resolved = (manifest: ResolvedManifest, name: String?)
 
+    private static let maxUIDLength: Int = 64
+
     private let images: ImageService
     private let metrics: AgentMetrics
     private let logger: Logger
@@ -48,8 +50,11 @@ final class Mounter: Sendable {
     }
 
     /// No finished proof of access is reused. A pull that outlives its callers mounts nothing.
-    func mountVolume(_ request: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
-        try await reporting(request.reference, isVolume: true) {
+    func mountVolume(_ asked: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
+        // Without the pod, so that replicas share a pull.
+        let request = VolumeRequest(reference: asked.reference, credentials: asked.credentials)
+        let pod = asked.podUID.map { String($0.prefix(Self.maxUIDLength)) }
+        let reply = try await reporting(request.reference, isVolume: true) {
             let requester: Requester = try Requester.pod(request)
             try await images.sync.waitUntilReadyToPull()
             return try await open(request.reference, progress) {
@@ -57,7 +62,8 @@ final class Mounter: Sendable {
                     try await images.opener.resolve(toMount: request.reference, for: requester)
                 }
             } prepare: { manifest in
-                try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
+                if let pod { metrics.pulls.begin(pod, manifest.digest, volumeBytes: manifest.document.registryBytes) }
+                return try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
                     let pulled: ResolvedManifest = try await images.downloads.tracking(manifest, as: request.reference)
                     {
                         try await images.opener.pull(manifest, progress: $0)
@@ -66,6 +72,9 @@ final class Mounter: Sendable {
                 }
             }
         }
+        let isLazy = reply.residentChunks < reply.chunks
+        if let pod { metrics.pulls.finish(pod, reply.manifestDigest, as: isLazy ? .lazy : .full, reason: nil) }
+        return reply
     }
 
     /// A pinned model that is on the node needs no Hub. That lets /etc/fstab, which has no token, mount a gated one.

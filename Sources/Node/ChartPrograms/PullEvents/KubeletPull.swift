@@ -14,7 +14,7 @@ struct KubeletEvent: Decodable, Sendable {
         let name: String?
         let uid: String?
         /// Names the container.
-        let fieldPath: String?
+        var fieldPath: String?
     }
 
     static let path: String = "/api/v1/events"
@@ -27,7 +27,7 @@ struct KubeletEvent: Decodable, Sendable {
 }
 
 /// A pull that a kubelet has reported. containerd tells neither a snapshotter nor a mirror which pod a pull is for, so
-/// the kubelet's Event is the only link between them.
+/// the kubelet's Event is the only link between them. The same Event shows that the pod's volumes are mounted.
 struct KubeletPull: Sendable {
     /// The kubelet writes `Successfully pulled image "IMAGE" in 1.2s (3m4.5s including waiting)`, and may add the
     /// size: pkg/kubelet/images/image_manager.go.
@@ -35,30 +35,43 @@ struct KubeletPull: Sendable {
     static let maxTextBytes: Int = 1024
     static let maxSeconds: Double = 86_400
 
-    let pod: KubeletEvent.Object
+    private(set) var pod: KubeletEvent.Object
     let namespace: String
     let node: String
-    let image: Reference
+    /// Nil if it stands for the pod's volumes.
+    private(set) var image: Reference?
     /// How long the pull took, without its time in the kubelet's queue.
-    let seconds: Double
-    private let eventUID: String
+    private(set) var seconds: Double = 0
+    /// What the names of its Events are derived from.
+    private var key: String
+
+    /// The volumes of the Event's pod. Nil unless the Event is a kubelet's.
+    init?(volumesOf event: KubeletEvent) {
+        guard event.source?.component == "kubelet", let node = event.source?.host,
+            let pod = event.involvedObject, pod.kind == "Pod", let uid = pod.uid,
+            // Otherwise whoever may create Events in one namespace could have the controller write to another.
+            let namespace = event.metadata?.namespace, pod.namespace == namespace
+        else { return nil }
+        let texts: [String?] = [
+            event.message, node, event.metadata?.uid, pod.apiVersion, namespace, pod.name, uid, pod.fieldPath,
+        ]
+        guard texts.allSatisfy({ ($0 ?? "").utf8.count <= Self.maxTextBytes }) else { return nil }
+        (self.pod, self.namespace, self.node, key) = (pod, namespace, node, uid + " volumes")
+        self.pod.fieldPath = nil
+    }
 
     /// Nil for any other Event, such as that of an image that was present.
     init?(_ event: KubeletEvent) {
-        guard event.source?.component == "kubelet", let node = event.source?.host, let uid = event.metadata?.uid,
-            let pod = event.involvedObject, pod.kind == "Pod",
-            // Otherwise whoever may create Events in one namespace could have the controller write to another.
-            let namespace = event.metadata?.namespace, pod.namespace == namespace,
-            let message = event.message, message.hasPrefix(Self.prefix)
-        else { return nil }
-        let texts: [String?] = [message, node, uid, pod.apiVersion, namespace, pod.name, pod.uid, pod.fieldPath]
-        guard texts.allSatisfy({ ($0 ?? "").utf8.count <= Self.maxTextBytes }) else { return nil }
+        self.init(volumesOf: event)
+        guard let uid = event.metadata?.uid, let message = event.message, message.hasPrefix(Self.prefix) else {
+            return nil
+        }
         let words: [Substring] = message.dropFirst(Self.prefix.count).split(separator: " ")
         guard words.count >= 3, words[0].hasSuffix("\""), words[1] == "in",
             let image = try? Reference("docker://\(words[0].dropLast())"), let seconds = Self.seconds(in: words[2])
         else { return nil }
-        (self.pod, self.namespace, self.node, self.image) = (pod, namespace, node, image)
-        (self.seconds, eventUID) = (seconds, uid)
+        (self.image, self.seconds, key) = (image, seconds, uid)
+        pod.fieldPath = event.involvedObject?.fieldPath
     }
 
     /// Parses a duration as Go prints it, such as `1m2.5s` or `350ms`.
@@ -77,13 +90,19 @@ struct KubeletPull: Sendable {
 
     /// The Event for the same pod. All replicas give it the same name, so only one is created. `time` is in RFC 3339.
     func event(_ summary: PullSummary, at time: String) throws -> [UInt8] {
-        try event(named: eventUID, "Normal", summary.eventReason, summary.message(about: image), at: time)
+        try event(named: key, "Normal", summary.eventReason, summary.message(about: image), at: time)
     }
 
     /// The same for the Event about reads that have waited.
     func warning(_ summary: PullSummary, isOver: Bool, at time: String) throws -> [UInt8] {
         let message: String = summary.warning(about: image, isOver: isOver)
-        return try event(named: eventUID + " reads", "Warning", "ChunkdSlowReads", message, at: time)
+        return try event(named: key + " reads", "Warning", "ChunkdSlowReads", message, at: time)
+    }
+
+    /// The same for the Event about a registry that was unavailable.
+    func warning(fallbackAge: Duration, at time: String) throws -> [UInt8] {
+        let message = PullSummary.warning(about: image, fallbackAge: fallbackAge)
+        return try event(named: key + " registry", "Warning", "ChunkdRegistryUnavailable", message, at: time)
     }
 
     private func event(

@@ -6,9 +6,9 @@ import Logging
 import Synchronization
 import Telemetry
 
-/// Adds an Event to each pod whose image chunkd has helped to pull. It follows the kubelets' `Pulled` Events, and asks
-/// the agent of the node that each one names. So it acts only after a pull has ended, and no agent chooses a pod.
-/// Thread-safe.
+/// Adds an Event to each pod whose image chunkd has helped to pull, or whose volumes it has mounted. It follows the
+/// kubelets' `Pulled` Events, and asks the agent of the node that each one names. So it acts only after a pull has
+/// ended, and no agent chooses a pod. Thread-safe.
 final class PullEvents: Sendable {
     /// The raw values are metric labels.
     enum Outcome: String, CaseIterable, Error {
@@ -38,7 +38,8 @@ final class PullEvents: Sendable {
     private let delay: Duration
     private let metrics: ControllerMetrics
     private let logger: Logger
-    private let budget: Mutex<EventBudget> = Mutex(EventBudget())
+    /// Every start of a container leads to a question about volumes, which must not displace those about pulls.
+    private let budgets = Mutex((pulls: EventBudget(), volumes: EventBudget()))
     private let start = ContinuousClock.now
 
     init(api: KubernetesClient, delay: Duration, metrics: ControllerMetrics, logger: Logger) {
@@ -67,8 +68,12 @@ final class PullEvents: Sendable {
                 try await api.watch(
                     KubeletEvent.self, at: KubeletEvent.path, fields: KubeletEvent.fields, after: &version
                 ) { [self] change in
-                    guard case .changed(let event) = change, let pull = KubeletPull(event) else { return }
-                    guard budget.withLock({ $0.admit(pull.namespace, now: .now - start) }) else {
+                    guard case .changed(let event) = change, let volumes = KubeletPull(volumesOf: event) else { return }
+                    if budgets.withLock({ $0.volumes.admit(volumes.namespace, now: .now - start) }) {
+                        arrivals.yield(volumes)
+                    }
+                    guard let pull = KubeletPull(event) else { return }
+                    guard budgets.withLock({ $0.pulls.admit(pull.namespace, now: .now - start) }) else {
                         return count(.limited)
                     }
                     arrivals.yield(pull)
@@ -89,8 +94,14 @@ final class PullEvents: Sendable {
         let arrival = ContinuousClock.now
         var summary: PullSummary
         do throws(Outcome) { summary = try await ask(about: pull, since: arrival, locate) } catch {
-            return count(error)
+            // Most pods have no volume of chunkd's.
+            if pull.image != nil { count(error) }
+            return
         }
+        if let age = summary.fallbackAge {
+            count(await create(in: pull.namespace) { try pull.warning(fallbackAge: age, at: $0) })
+        }
+        guard summary.hasPull else { return }
         count(await create(in: pull.namespace) { try pull.event(summary, at: $0) })
         guard summary.mayBeIncomplete else { return }
         // The warning follows when the reads have stopped waiting, so that it has their whole time.

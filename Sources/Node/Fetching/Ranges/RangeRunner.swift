@@ -83,8 +83,10 @@ struct RangeRunner {
                 metrics.noteRange(
                     end.source, chunks: delivered, bytes: end.carried ?? bytes,
                     elapsed: .nanoseconds(Int64(Monotonic.now.nanoseconds - begin.nanoseconds)))
+                let (blob, isFromPeer) = (request.description, end.source == "peer")
                 metrics.pulls.count(
-                    end.carried ?? bytes, isFromPeer: end.source == "peer", of: request.description.manifest)
+                    isFromPeer ? blob.stored.share(bytes, of: blob.layout.index.rawSize) : end.carried ?? bytes,
+                    isFromPeer: isFromPeer, of: blob.manifest)
                 results.post(.rangeEnded(id: request.plan.id, delivered: delivered, end))
             }
         }

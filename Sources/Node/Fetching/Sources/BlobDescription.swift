@@ -75,3 +75,10 @@ package struct BlobDescription: Sendable {
         return BlobDescription(layout: other.layout, origins: origins, stored: stored, form: form, manifest: manifest)
     }
 }
+
+extension Descriptor {
+    /// The part of this blob's size that stands for `bytes` of its `rawSize` uncompressed ones.
+    package func share(_ bytes: UInt64, of rawSize: UInt64) -> UInt64 {
+        rawSize == 0 ? 0 : rawSize.dividingFullWidth(size.multipliedFullWidth(by: min(bytes, rawSize))).quotient
+    }
+}
