@@ -29,7 +29,8 @@ extension GateProtocol.Counter {
         case .deniedCrowded: "Reads denied because too many reads of one blob were already waiting."
         case .falseVouchers: "Layers that did not match their signed lazy index. Their images are tainted."
         case .lostMounts:
-            "FUSE mounts lost when all of chunkgate was killed, or their connection aborted. Restart their containers."
+            "FUSE mounts lost when all of chunkgate was killed, or their connection aborted. "
+                + "Restart their containers, and it returns to 0."
         // These are part of other metrics, or only for chunkd's own decisions, its commands and tests.
         case .events, .bytesAsked, .localCopies, .graduations, .adopted, .snapshotLeftovers, .snapshotTrash,
             .indexerAuthorities, .deviceFiles, .engineReason, .kernelDefect, .releasedBytes, .toleratedErrors:
