@@ -176,9 +176,6 @@ step "The whole cluster, seen from node 3: chunkctl images --cluster; chunkctl s
 control 3 images --cluster | show
 printf '\n'
 control 3 stat --cluster | show
-printf '\n'
-say "PLAIN PULLS is what the registry would have sent without chunkd, and REGISTRY is what it did send."
-say "ON THE WIRE adds the traffic between nodes, which can be larger because it is not always compressed."
 
 CHUNKD_CLUSTER_DIR=$CLUSTER cluster/down
 printf '\ndemo: done in %s seconds. Three nodes ran the image, and the registry sent %s copies of it instead of 3.\n' \

@@ -102,7 +102,7 @@ import Testing
         #expect(table.status == 0)
         #expect(
             table.output == """
-                IMAGE          DIGEST        STATE     SIZE   CACHED    %
+                IMAGE          DIGEST        STATE     SIZE  ON DISK    %
                 r.example/a:1  cdcdcdcdcdcd  mounted  1 GiB  256 MiB  25%
 
                 """)

@@ -17,6 +17,7 @@ import Testing
         reply.nodes = [ClusterNodeStat(name: "a", zone: "z\n\u{1B}[2J", version: "1")]
         reply.unanswered = [UnansweredNode(name: "gone", zone: "", version: "1", reason: unanswered)]
         (reply.totals.traffic.peerBytes, reply.totals.traffic.registryBytes) = (3 << 20, 1 << 20)
+        reply.saving = Saving(sentBytes: 1 << 20, plainBytes: 4 << 20)
         var entry = ClusterPreheat(reference: "r.example/a:latest")
         (entry.listed, entry.nodeCount, entry.completeCount) = (true, 1, state == "ready" ? 1 : 0)
         entry.nodes = [PreheatProgress(node: "a", state: state)]
@@ -24,16 +25,20 @@ import Testing
         return reply
     }
 
-    @Test func statLeadsWithHealthAndTheShareOfPeers() async throws {
+    @Test func statLeadsWithTheSavingAndHealth() async throws {
         let healthy = try await run("stat", nil).output.split(separator: "\n")
-        #expect(healthy.starts(with: ["health:           healthy", "from peers:       0% of 2 MiB downloaded"]))
-        #expect(try await run("stat", nil, gap: true).output.hasPrefix("health:           UNHEALTHY\nproblem:"))
+        #expect(
+            healthy.starts(with: ["saving:  the registries sent 2 MiB instead of 8 MiB (75% less)", "health:  healthy"])
+        )
+        #expect(try await run("stat", nil, gap: true).output.contains("less)\nhealth:   UNHEALTHY\nproblem:"))
     }
 
     @Test func theClusterViewNamesMissingNodesAndEscapesTheirText() async throws {
         var reply = reply()
         let text = try await run("stat --cluster", reply).output
-        for part in ["1 of 2 nodes healthy, 1 did not answer", "75% of 4 MiB", "z??[2J", "gone", "declared dead"] {
+        for part in [
+            "1 of 2 nodes healthy, 1 did not answer", "1 MiB instead of 4 MiB", "z??[2J", "gone", "declared dead",
+        ] {
             #expect(text.contains(part), "\(text)")
         }
         reply.nodes[0].problems = ["unresponsive"]

@@ -148,6 +148,7 @@ final class ScriptedAgent: ControlService {
         stat.bytesFetched = 2 << 20
         stat.sources = [SourceStat(source: "registry/r.example", chunks: 7, bytes: 2 << 20, errors: 0)]
         stat.images = [image]
+        stat.saving = Saving(sentBytes: 2 << 20, plainBytes: 8 << 20)
         stat.integrity.integrityGap = gap
         (stat.problems, stat.traffic) = (stat.derivedProblems, stat.derivedTraffic)
         return stat

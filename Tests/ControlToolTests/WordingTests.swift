@@ -34,14 +34,15 @@ import Testing
         #expect(ExplainText.text(reply, hasDetails: false).hasPrefix("This node has only the lower layers of r/a:1."))
     }
 
-    @Test func statShowsOneShareFromPeersAndNoInternalCounters() {
+    @Test func statShowsOneSavingAndNoInternalCounters() {
         var stat = StatReply()
         stat.gateConnected = true
         stat.reads.engine = "fuse, with loop devices"
         stat.sources = [SourceStat(source: "peer", chunks: 0, bytes: 1 << 20, errors: 0)]
         stat.traffic = stat.derivedTraffic
+        stat.saving = Saving(plainBytes: 1 << 20)
         let text = StatText.text(stat)
-        #expect(text.contains("100% of 1 MiB downloaded") && text.contains("connected, engine loop"), "\(text)")
+        #expect(text.contains("0 B instead of 1 MiB (100% less)") && text.contains("connected, engine loop"), "\(text)")
         for word in ["offload", "CHUNKS", "self events", "integrity gap", "defect"] { #expect(!text.contains(word)) }
         stat.integrity.selfEvents = 2
         #expect(StatText.text(stat).contains("2, which is a defect of chunkd"))
@@ -151,5 +152,36 @@ import Testing
         try files.write("mistyped", "-----BEGIN CERTIFICATE-----\ndistrust 12ab\n")
         #expect(NodeChecks.indexerAuthorities(in: files.path + "/mistyped")?.found.contains("distrust") == true)
         #expect(NodeChecks.indexerAuthorities(in: files.path)?.status == .warn)
+    }
+
+    @Test func aLossIsNoSaving() {
+        let texts = [(0, 0), (5, 0), (5, 5), (7, 5), (999, 1000)].map {
+            StatText.saving(Saving(sentBytes: $0, plainBytes: $1))[0].1
+        }
+        #expect(
+            texts == [
+                "nothing was pulled yet", "none: the registries sent 5 B, and no image was pulled",
+                "none: the registries sent 5 B, as without chunkd",
+                "none: the registries sent 7 B instead of 5 B (2 B more)",
+                "the registries sent 999 B instead of 1000 B (<1% less)",
+            ])
+    }
+
+    @Test func tablesOfZonesAndEnginesAppearOnlyIfTheyDiffer() {
+        var reply = ClusterReply(node: "a")
+        for name in ["a", "b"] {
+            var (node, zone) = (
+                ClusterNodeStat(name: name, zone: name, version: "1"), ZoneBytes(zone: name, nodeCount: 1)
+            )
+            (node.engine, zone.originBytes) = (name == "a" ? "fanotify" : "fuse", 1)
+            reply.nodes.append(node)
+            reply.zones.append(zone)
+            for header in ["ON THE WIRE", "ENGINE"] {
+                #expect(ClusterText.stat(reply).contains(header) == (name == "b"))
+            }
+        }
+        reply.nodes.removeLast()
+        reply.nodes[0].kernelDefect = "short_reads"
+        #expect(ClusterText.stat(reply).contains("short reads"))
     }
 }

@@ -56,8 +56,8 @@ extension EndToEnd {
             )
             let row = try #require(reply.images.first { $0.references == [image] })
             #expect(row.nodes.map(\.node) == ["node-2", "node-1"] && row.completeCount == 1)
-            #expect(
-                try cluster.exec(2, "stat").split(whereSeparator: \.isWhitespace).starts(with: ["health:", "healthy"]))
+            let lines = try cluster.exec(2, "stat").split(separator: "\n")
+            #expect(lines[0].hasPrefix("saving:") && lines[1].split(separator: " ") == ["health:", "healthy"])
 
             let socket = cluster.path(2, "run/control.sock")
             let maps: ResidencyReply = try cluster.decoded(

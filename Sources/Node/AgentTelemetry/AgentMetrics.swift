@@ -14,6 +14,8 @@ package final class AgentMetrics: Sendable {
     let fetchedBytes: MetricFamily<Counter>
     /// Unlike those of `fetchedBytes`, its series exist from the start, so a rate includes a node's first download.
     package let downloadedBytes: MetricFamily<Counter>
+    /// The two sides of `Saving`.
+    package let originBytes: Counter
     package let plainPullBytes: Counter
     let fetchedChunks: MetricFamily<Counter>
     let fetchErrors: MetricFamily<Counter>
@@ -63,6 +65,9 @@ package final class AgentMetrics: Sendable {
         .blockedReaders, .oldestBlockedMilliseconds, .residentBytes, .taintedImages, .reservedBytes,
     ]
 
+    /// With this header the indexer passes the growth of its `originBytes` to a node.
+    package static let originBytesHeader: String = "Chunkd-Origin-Bytes"
+
     /// Number of registry hosts with series of their own. Further ones count as `other`.
     static let maxHosts = 16
 
@@ -75,9 +80,11 @@ package final class AgentMetrics: Sendable {
             "chunkd_downloaded_bytes_total",
             "Bytes of chunks, layers and mirrored blobs, as transferred. Chunks from peers count uncompressed.",
             labels: [MetricLabel("source", values: ["peer", "registry", "store"])])
+        originBytes = registry.counter(
+            "chunkd_origin_bytes_total", "Bytes that registries, the Hub and buckets have sent, including metadata.")
         plainPullBytes = registry.counter(
-            "chunkd_plain_pull_bytes_total", "Bytes that plain pulls would have downloaded: the size of each new layer."
-        )
+            "chunkd_plain_pull_bytes_total",
+            "Bytes that they would have sent without chunkd: each new layer, and all that the mirror has served.")
         fetchedBytes = registry.counters(
             "chunkd_fetched_bytes_total",
             "Chunk bytes as transferred, by source. Chunks from peers count uncompressed.",
@@ -289,7 +296,8 @@ package final class AgentMetrics: Sendable {
     /// Counts an event of the registry client.
     @Sendable package func observe(_ event: RegistryEvent) {
         switch event {
-        case .exchange(let host, let operation, let result, _, _):
+        case .exchange(let host, let operation, let result, let bytes, _):
+            originBytes.increment(by: bytes)
             registryRequests[host, operation.rawValue, result].increment()
             noteContact(with: host, failure: TransferError.Code(rawValue: result))
             if operation == .blob || operation == .range {

@@ -15,6 +15,28 @@ package struct TrafficStat: Codable, Equatable, Sendable {
     package var downloadedBytes: UInt64 { registryBytes &+ peerBytes &+ storeBytes }
 }
 
+/// What registries, the Hub and buckets have sent, and what they would have sent without chunkd. It outlives restarts.
+package struct Saving: Codable, Equatable, Sendable {
+    /// The bodies of all their responses to chunkd, including those for peers and holders.
+    package var sentBytes: UInt64
+    /// The registry's size of each layer that was new to a node, and all that the mirror and the Hub service have served.
+    package var plainBytes: UInt64
+
+    package init(sentBytes: UInt64 = 0, plainBytes: UInt64 = 0) {
+        self.sentBytes = sentBytes
+        self.plainBytes = plainBytes
+    }
+
+    /// Both wrap around, because a peer can report any number.
+    package static func + (left: Saving, right: Saving) -> Saving {
+        Saving(sentBytes: left.sentBytes &+ right.sentBytes, plainBytes: left.plainBytes &+ right.plainBytes)
+    }
+
+    package static func - (left: Saving, right: Saving) -> Saving {
+        Saving(sentBytes: left.sentBytes &- right.sentBytes, plainBytes: left.plainBytes &- right.plainBytes)
+    }
+}
+
 /// Something that is wrong with a node now.
 package struct HealthProblem: Codable, Equatable, Sendable {
     /// A stable identifier, such as `gate_unavailable`. Only this is sent to other nodes.
@@ -140,6 +162,8 @@ package struct ClusterImage: Codable, Equatable, Sendable {
     package var manifestDigest: Digest?
     package var references: [String] = []
     package var rawBytes: UInt64 = 0
+    /// As in `ImageSummary`; nil if no node has reported it.
+    package var registryBytes: UInt64?
     package var nodeCount: Int = 0
     package var completeCount: Int = 0
     /// The least complete first. In a large cluster there may be fewer than `nodeCount`, unless one image is requested.
@@ -199,6 +223,8 @@ package struct ClusterReply: Codable, Equatable, Sendable {
     package var node: String
     /// Time since the survey began. A recent one is reused.
     package var ageSeconds: Double = 0
+    /// The sum of the nodes that answered. Nil from an older chunkd.
+    package var saving: Saving?
     package var totals: ClusterCounters = ClusterCounters()
     /// Both sorted by name.
     package var nodes: [ClusterNodeStat] = []

@@ -152,6 +152,8 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var offeredReferences: [String]?
     /// True if its pull is still downloading the upper layers, or has ended without them; nil otherwise.
     package var lowerLayersOnly: Bool?
+    /// The size of all its layers in the registry, where they may be compressed; nil if its manifest is not stored.
+    package var registryBytes: UInt64?
 
     package init(
         manifestDigest: Digest, references: [String], mounted: Bool, tainted: Bool, pinned: Bool, quarantined: Bool,

@@ -160,6 +160,8 @@ package struct StatReply: Codable, Equatable, Sendable {
     package var scrub: ScrubStat?
     /// Empty if the node is healthy.
     package var problems: [HealthProblem] = []
+    /// Nil from an older chunkd.
+    package var saving: Saving?
     package var traffic: TrafficStat = TrafficStat()
     /// Nil if none is running.
     package var downloads: [DownloadStatus]?

@@ -65,7 +65,7 @@ package final class IndexerRuntime: Sendable {
         client = RegistryClient(configuration: registries, observer: metrics.observe)
         let objects = ObjectIndexer(
             allowed: settings.s3.endpoints, client: client, Self.objectStore(indexer, work: work, logger: logger))
-        handler = ClusterIndexerServer(indexer: indexer, objects: objects)
+        handler = ClusterIndexerServer(indexer: indexer, objects: objects, originBytes: metrics.originBytes)
     }
 
     private static func objectStore(_ indexer: ClusterIndexer, work: WorkQueue, logger: Logger)

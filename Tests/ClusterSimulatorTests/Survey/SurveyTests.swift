@@ -55,6 +55,25 @@ import Testing
         #expect((100..<200).contains(try NodeReport(decoding: report.encoded()).images.count))
     }
 
+    @Test(arguments: [nil, NodeReport.Budget(bytes: 9, usedBytes: 4)])
+    func theSavingFollowsAllThatOlderReleasesRead(budget: NodeReport.Budget?) throws {
+        var report = NodeReport()
+        report.images = [
+            NodeReport.Image(
+                id: WireID(try #require(Digest(hex: String(repeating: "a", count: 64)))), rawBytes: 9, residentBytes: 4)
+        ]
+        report.summary.budget = budget
+        let older = report
+        report.summary.lifetime = NodeReport.Lifetime(sent: 1, plain: .max)
+        report.images[0].registryBytes = 3
+        #expect(report.encoded().starts(with: older.encoded()))
+        #expect(try NodeReport(decoding: report.encoded()) == report)
+        #expect(try NodeReport(decoding: report.encoded().dropLast()) == older)
+        report.images[0].references = Array(repeating: String(repeating: "a", count: 255), count: 4)
+        report.images = Array(repeating: report.images[0], count: 600)
+        #expect(try NodeReport(decoding: report.encoded()).summary == report.summary)
+    }
+
     @Test func historyKeepsTheGrowthOfTheLastHalfHour() {
         var history = TrafficHistory()
         for step in UInt64(0)..<1000 { history.record(Downloads(peers: 7 * step), unixSeconds: 5 * step) }

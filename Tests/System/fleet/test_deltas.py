@@ -52,14 +52,14 @@ def test_deltas(scene):
     # Like a replay, the samples take no deltas on a fast link. They are a part of what a start is assumed to read.
     assert grown[SAMPLED] < SIZE / 4, grown
     assert grown[WIRE] - grown[SAMPLED] < SIZE / 20 and grown[APPLIED] > 10 and not grown[FAILED], grown
-    # The config counts too, since it went through the mirror.
+    # The manifest and the config count too, since they went through the mirror.
     assert 0 <= grown["chunkd_plain_pull_bytes_total"] - len(new.layers[0].blob) < 1000, grown
     equal(scene.run(second, new), ["lazy"])
     assert prefetch(third, new)[WIRE] > SIZE
     zone, = second.control("stat", "--cluster")["zones"]
     equal(zone["plainPullBytes"], sum(node.metric("chunkd_plain_pull_bytes_total") for node in scene.nodes))
     equal(zone["sameZoneBytes"], sum(node.metric(WIRE) for node in scene.nodes))
-    assert "ON THE WIRE" in second.text("stat", "--cluster")
+    assert "ON THE WIRE" not in second.text("stat", "--cluster"), "a table of one zone says nothing"
 
 
 def test_no_deltas_across_repositories(scene):

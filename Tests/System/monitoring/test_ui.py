@@ -123,10 +123,11 @@ class PageTests(unittest.TestCase):
         page.wait_for("#history", "Share from peers")
 
         def totals() -> tuple[str, str]:
-            traffic = json.loads(chunkctl(1, "stat", "--cluster", "-o", "json"))["totals"]["traffic"]
-            return f"From the registry{traffic['registryBytes'] / 2**20:.1f} MiB", page.each("#overview")[0]
+            saving = json.loads(chunkctl(1, "stat", "--cluster", "-o", "json"))["saving"]
+            return (f"The registries sent {saving['sentBytes'] / 2**20:.1f} MiB instead of {saving['plainBytes'] / 2**20:.1f} MiB",
+                    page.each("#overview")[0])
 
-        eventually(totals, lambda pair: pair[0] in pair[1], "the page agrees with stat --cluster")
+        eventually(totals, lambda pair: pair[1].startswith(pair[0]), "the page agrees with stat --cluster")
         self.check_themes()
         run("cluster/scenarios/kill", "3")
         self.addCleanup(run, "cluster/scenarios/restart", "3")
@@ -190,6 +191,13 @@ class PageTests(unittest.TestCase):
         page.wait_for("#nodes tbody", "installer incompletekata has a snapshotter")
         page.wait_for("#nodes tbody", "no agent" + MARKUP)
         page.screenshot("installers")
+
+    def test_states_a_loss_and_hides_a_single_zone(self) -> None:
+        page, objects = self.browser, agent_objects()
+        objects["/v1/cluster"] |= {"saving": {"sentBytes": 3 << 20, "plainBytes": 2 << 20}, "nodes": objects["/v1/cluster"]["nodes"][:1]}
+        page.open(self.stand_in_ui(objects).url)
+        page.wait_for("#overview h2", "No saving: the registries sent 3.0 MiB instead of 2.0 MiB")
+        self.assertEqual(page.each("#zones", "e.checkVisibility()"), [False])
 
     def test_shows_retained_copies(self) -> None:
         page, objects = self.browser, agent_objects()

@@ -24,6 +24,8 @@ package struct ClusterTally: Sendable {
     package struct Image: Sendable {
         package let rawBytes: UInt64
         package let manifest: Digest?
+        /// 0 if no node has reported it.
+        package var registryBytes: UInt64 = 0
         package var references: [String] = []
         package var suppliers: [Supplier] = []
         package var retention: NodeReport.Retention?
@@ -43,6 +45,7 @@ package struct ClusterTally: Sendable {
         /// False if the node has listed the image before.
         fileprivate mutating func add(_ image: NodeReport.Image, node: Int32) -> Bool {
             guard suppliers.last?.node != node else { return false }
+            if registryBytes == 0 { registryBytes = image.registryBytes }
             suppliers.append(
                 Supplier(
                     node: node, isComplete: image.residentBytes == image.rawBytes, residentBytes: image.residentBytes))

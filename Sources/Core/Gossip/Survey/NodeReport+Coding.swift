@@ -8,6 +8,9 @@ extension NodeReport {
         ]
     }
 
+    /// Stands for no budget, if fields follow.
+    private static var noBudget: Budget { Budget(bytes: 0, usedBytes: .max) }
+
     /// At most `maxBytes`. Lists are truncated to their limits.
     package func encoded() -> [UInt8] {
         var out: ByteWriter = ByteWriter()
@@ -30,20 +33,23 @@ extension NodeReport {
         for text in [summary.engine, summary.kernelDefect] { tail.text(text) }
         for bytes in [summary.wire.plainPulls, summary.wire.peers, summary.wire.otherZones] { tail.integer(bytes) }
         tail.text(summary.installerReason)
-        let budget = summary.budget
+        let budget = summary.budget ?? summary.lifetime.map { _ in Self.noBudget }
         if let budget { for bytes in [budget.bytes, budget.usedBytes] { tail.integer(bytes) } }
-        var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count
+        var sizes = ByteWriter()
+        if let lifetime = summary.lifetime { for bytes in [lifetime.sent, lifetime.plain] { sizes.integer(bytes) } }
+        var room: Int = Self.maxBytes - out.bytes.count - 2 - tail.bytes.count - sizes.bytes.count
         var fitting: ArraySlice<[UInt8]> = []
         for image in images.prefix(Self.maxImages) {
             let item: [UInt8] = Self.encode(image)
             let retention: [UInt8] = budget == nil ? [] : Self.encode(image.retention)
-            room -= item.count + retention.count
+            room -= item.count + retention.count + (summary.lifetime == nil ? 0 : 8)
             guard room >= 0 else { break }
             fitting.append(item)
             tail.raw(retention)
+            if summary.lifetime != nil { sizes.integer(image.registryBytes) }
         }
         out.list(fitting) { $0.raw($1) }
-        return out.bytes + tail.bytes
+        return out.bytes + tail.bytes + sizes.bytes
     }
 
     private static func encode(_ image: Image) -> [UInt8] {
@@ -97,8 +103,15 @@ extension NodeReport {
         guard let budget = try? Budget(bytes: input.number(), usedBytes: input.number()),
             let retentions: [Retention?] = try? images.map({ _ in try input.retention() })
         else { return }
-        summary.budget = budget
-        for (position, retention) in retentions.enumerated() { images[position].retention = retention }
+        if budget != Self.noBudget {
+            summary.budget = budget
+            for (position, retention) in retentions.enumerated() { images[position].retention = retention }
+        }
+        guard let lifetime = try? Lifetime(sent: input.number(), plain: input.number()),
+            let sizes = try? images.map({ _ in try input.number() })
+        else { return }
+        summary.lifetime = lifetime
+        for (position, size) in sizes.enumerated() { images[position].registryBytes = size }
     }
 }
 

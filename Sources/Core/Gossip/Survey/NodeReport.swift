@@ -30,6 +30,14 @@ package struct NodeReport: Equatable, Sendable {
         }
     }
 
+    /// What origins have sent to all agents of the node, and what they would have sent without chunkd.
+    package struct Lifetime: Equatable, Sendable {
+        package let sent: UInt64
+        package let plain: UInt64
+
+        package init(sent: UInt64, plain: UInt64) { (self.sent, self.plain) = (sent, plain) }
+    }
+
     /// A node's `cluster.retain`, which is 0 unless it is a holder.
     package struct Budget: Equatable, Sendable {
         package let bytes: UInt64
@@ -81,6 +89,8 @@ package struct NodeReport: Equatable, Sendable {
         package var installerReason: String = ""
         /// Nil unless the node knows of a holder.
         package var budget: Budget?
+        /// Nil from an older release.
+        package var lifetime: Lifetime?
 
         package var isHolder: Bool { budget?.bytes ?? 0 > 0 }
     }
@@ -94,6 +104,8 @@ package struct NodeReport: Equatable, Sendable {
         package var references: [String] = []
         /// It is sent only with `Summary.budget`.
         package var retention: Retention?
+        /// 0 if it is not known. It is sent only with `Summary.lifetime`.
+        package var registryBytes: UInt64 = 0
 
         package init(id: WireID, rawBytes: UInt64, residentBytes: UInt64) {
             (self.id, self.rawBytes, self.residentBytes) = (id, rawBytes, min(residentBytes, rawBytes))

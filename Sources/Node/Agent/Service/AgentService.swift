@@ -61,7 +61,7 @@ package final class AgentService: ControlService {
         tagChecks = MirrorReach.tagChecks(settings)
         imageService = images
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
-        status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber)
+        status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber, stateDirectory: settings.stateDirectory)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
         maps = ResidencyMaps(images: images, soleMirror: status.soleMirror)
         mounter = Mounter(images: images, metrics: node.metrics, logger: node.logger)

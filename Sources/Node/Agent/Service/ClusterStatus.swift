@@ -67,13 +67,16 @@ struct ClusterStatus: Sendable {
             images: try images.map { DigestPrefix($0) == nil ? ImageResolver.canonical(try Reference($0)) : $0 })
     }
 
-    /// Samples the download counters and the state of retention until it is cancelled.
+    /// Samples the download counters and the state of retention, and stores the saving, until it is cancelled.
     func recordHistory() async {
+        let (saving, disk) = (status.saving, status.images.dependencies.disk)
         while (try? await Task.sleep(for: Self.sampleInterval)) != nil {
             surveyor.record(status.downloads)
+            if saving.isDue() { await disk.run { saving.write() } }
             let summary: RetentionSummary? = await status.images.retention?.summary()
             status.images.dependencies.metrics.retention.set(
                 summary.map { RetentionBudget($0) }, images: summary?.images.values.map { ImageRetention($0) } ?? [])
         }
+        await disk.run { saving.write() }
     }
 }

@@ -24,6 +24,8 @@ final class NodeStatus: Sendable {
     let integrityGap: Mutex<Bool> = Mutex(false)
     let images: ImageService
     let pod = PodEnvironment()
+    let saving: SavingLedger
+    private let sizes = RegistrySizes()
     private let gate: GateClient
     private let fetchQueue: FetchEventQueue
     private let metrics: AgentMetrics
@@ -34,14 +36,25 @@ final class NodeStatus: Sendable {
     private let scrubber: Scrubber?
     private let started: Monotonic = .now
 
-    init(images: ImageService, mirror: MirrorEndpoint?, scrubber: Scrubber?) {
+    /// Blocks on file I/O.
+    init(images: ImageService, mirror: MirrorEndpoint?, scrubber: Scrubber?, stateDirectory: String) {
         (self.images, self.mirror, self.scrubber) = (images, mirror, scrubber)
         let node: ImageDependencies = images.dependencies
         (gate, fetchQueue, metrics, cluster) = (node.gate, node.fetchQueue, node.metrics, node.cluster)
+        saving = SavingLedger(path: stateDirectory + "/agent/saving.json", metrics: node.metrics)
     }
 
     /// Nil unless the node is mirror-only. Its images are then the mirror's.
     var soleMirror: MirrorEndpoint? { gate.isAbsent ? mirror : nil }
+
+    /// The mirror has whole layers, as the registry stores them.
+    private var mirroredImages: [ImageSummary] {
+        (soleMirror?.images ?? []).map { image in
+            var image = image
+            image.registryBytes = image.rawBytes
+            return image
+        }
+    }
 
     func list() async throws -> ImagesReply {
         if !gate.isAbsent { try await images.sync.waitUntilSynced() }
@@ -53,14 +66,16 @@ final class NodeStatus: Sendable {
 
     /// Summaries of the gate's images. Soon after a connection the catalogue may not know all of them yet.
     private func summaries() async throws -> [ImageSummary] {
-        if let soleMirror { return soleMirror.images }
+        if soleMirror != nil { return mirroredImages }
         let list = try await gate.list()
         let snapshot = await fetchQueue.snapshot()
         var found: [ImageSummary] = await images.queries.summaries(
             list, quarantined: Set(snapshot.quarantined.map(\.blob)))
         let retained: Set<Digest> = await images.table.retained
         let names: [Digest: [String]] = await images.retention?.names() ?? [:]
+        let sizes = await self.sizes.sizes(of: found.map(\.manifestDigest), images.dependencies)
         for (number, image) in found.enumerated() {
+            found[number].registryBytes = sizes[image.manifestDigest]
             let offered: [String] = names[image.manifestDigest, default: []].filter { !image.references.contains($0) }
             found[number].offeredReferences = offered.isEmpty ? nil : offered
             found[number].retained = retained.contains(image.manifestDigest) && !image.mounted ? true : nil
@@ -86,6 +101,7 @@ final class NodeStatus: Sendable {
         reply.offloadRatio = all == 0 ? nil : Double(offloaded) / Double(all)
         reply.errors = metrics.errors
         reply.mirror = mirror?.stat
+        reply.saving = saving.total
         return reply
     }
 
@@ -110,7 +126,7 @@ final class NodeStatus: Sendable {
         guard reply.gateConnected else {
             reply = summarized(reply, preheat)
             // Added last, since a layer that the mirror lacks is no saving.
-            reply.images = soleMirror?.images ?? []
+            reply.images = mirroredImages
             return reply
         }
         guard let counters = try? await gate.counters() else {

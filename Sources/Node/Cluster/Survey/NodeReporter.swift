@@ -105,6 +105,7 @@ extension NodeReport {
         let stat: StatReply = status.stat
         summary.uptimeSeconds = UInt64(stat.uptimeSeconds)
         summary.downloads = Downloads(stat.traffic)
+        summary.lifetime = stat.saving.map { Lifetime(sent: $0.sentBytes, plain: $0.plainBytes) }
         summary.neverNeededBytes = stat.traffic.neverNeededBytes
         summary.blockedReaders = stat.reads.blockedReaders
         summary.failedReads = stat.reads.denied
@@ -128,6 +129,7 @@ extension NodeReport {
             // Its lower layers would count as a complete copy.
             if local.lowerLayersOnly == true, status.retention[local.manifestDigest] == nil { continue }
             var image: Image = Image(id: id, rawBytes: local.rawBytes, residentBytes: local.residentBytes)
+            image.registryBytes = local.registryBytes ?? 0
             if !isForPeers {
                 (image.manifest, image.references) = (local.manifestDigest, local.references)
             } else if let repository = shared[local.manifestDigest]?.publicRepository {

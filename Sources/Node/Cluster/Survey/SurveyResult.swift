@@ -46,6 +46,7 @@ struct SurveyResult: Sendable {
         for counter in counters {
             reply.totals[keyPath: counter] = reply.nodes.reduce(0) { $0 &+ $1.counters[keyPath: counter] }
         }
+        reply.saving = tally.nodes.reduce(Saving()) { $0 + Self.saving($1.summary) }
         let zones: [ZoneTraffic] = tally.zones.map { ZoneTraffic(from: $0.key.from, to: $0.key.to, bytes: $0.value) }
         reply.zoneTraffic = zones.sorted { ($0.from, $0.to) < ($1.from, $1.to) }
         reply.zones = Dictionary(grouping: tally.nodes, by: \.zone).map(Self.zone).sorted { $0.zone < $1.zone }
@@ -62,6 +63,13 @@ struct SurveyResult: Sendable {
             filter.isEmpty || reference.map { wanted.contains($0) } == true
         }
         return reply
+    }
+
+    /// A node of an older release counts from its start.
+    private static func saving(_ summary: NodeReport.Summary) -> Saving {
+        Saving(
+            sentBytes: summary.lifetime?.sent ?? summary.downloads.registry,
+            plainBytes: summary.lifetime?.plain ?? summary.wire.plainPulls)
     }
 
     private static func zone(_ name: String, _ nodes: [ClusterTally.Node]) -> ZoneBytes {
@@ -119,6 +127,7 @@ struct SurveyResult: Sendable {
             (row.manifestDigest, row.references, row.rawBytes) = (
                 image.manifest, image.references.sorted(), image.rawBytes
             )
+            row.registryBytes = image.registryBytes == 0 ? nil : image.registryBytes
             named[id] = row
         }
         for (reference, outcome) in lookups {

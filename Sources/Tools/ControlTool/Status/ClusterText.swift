@@ -29,8 +29,8 @@ enum ClusterText {
         ]
         var parts: [String] = [
             Table.pairs(
-                [("health", health + StatText.caveat(reply.registryOutages))] + StatText.outages(reply.registryOutages)
-                    + StatText.savings(reply.totals.traffic)),
+                StatText.saving(reply.saving) + [("health", health + StatText.caveat(reply.registryOutages))]
+                    + StatText.outages(reply.registryOutages)),
             Table.render(header: header, rows: rows, right: Set(3...8)),
         ]
         if let table = installers(reply) { parts.append(table) }
@@ -52,9 +52,9 @@ enum ClusterText {
         return rows.isEmpty ? nil : Table.render(header: ["NOT SET UP", "REASON"], rows: rows)
     }
 
-    /// The bytes that each zone has received, beside those of plain pulls.
+    /// The bytes that each zone has received, beside those of plain pulls. Nil with only one zone.
     private static func zones(_ zones: [ZoneBytes]) -> String? {
-        guard zones.contains(where: { $0.plainPullBytes > 0 || $0.wireBytes > 0 }) else { return nil }
+        guard zones.count > 1, zones.contains(where: { $0.plainPullBytes > 0 || $0.wireBytes > 0 }) else { return nil }
         let rows: [[String]] = zones.map { zone in
             let ratio: Double = (100 * Double(zone.wireBytes) / Double(max(1, zone.plainPullBytes))).rounded()
             return [
@@ -68,13 +68,14 @@ enum ClusterText {
             right: Set(1...6))
     }
 
-    /// A row for each combination of engine and kernel defect.
+    /// A row for each combination of engine and kernel defect. Nil if all nodes have one engine, and no defect.
     private static func engines(_ nodes: [ClusterNodeStat]) -> String? {
         let groups: [[String]: [ClusterNodeStat]] = Dictionary(grouping: nodes.filter { $0.engine != nil }) {
             [Wording.engine($0.engine ?? ""), $0.kernelDefect.map(Wording.words) ?? "-", $0.kernelFix ?? "-"]
         }
         let rows: [[String]] = groups.map { $0 + [list($1.map(\.name))] }.sorted { $0.lexicographicallyPrecedes($1) }
-        return rows.isEmpty ? nil : Table.render(header: ["ENGINE", "KERNEL DEFECT", "FIXED IN", "NODES"], rows: rows)
+        guard rows.count > 1 || nodes.contains(where: { $0.kernelDefect != nil }) else { return nil }
+        return Table.render(header: ["ENGINE", "KERNEL DEFECT", "FIXED IN", "NODES"], rows: rows)
     }
 
     private static func cells(_ counters: ClusterCounters) -> [String] {
@@ -94,7 +95,7 @@ enum ClusterText {
                 "\($0.node) \(Table.percent($0.residentBytes, of: image.rawBytes))"
             }
             let cells: [String] = [
-                name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.rawBytes),
+                name(of: image), image.manifestDigest?.short ?? "-", Table.bytes(image.registryBytes ?? image.rawBytes),
                 "\(image.completeCount)", "\(image.nodeCount - image.completeCount)",
             ]
             return cells + (hasRetention ? [copies(image.retention)] : []) + [list(suppliers, of: image.nodeCount)]
@@ -145,7 +146,7 @@ enum ClusterText {
                 ]
             }
         }
-        return Table.render(header: ["NODE", "IMAGE", "DIGEST", "CACHED", "%"], rows: rows, right: [3, 4])
+        return Table.render(header: ["NODE", "IMAGE", "DIGEST", "ON DISK", "%"], rows: rows, right: [3, 4])
     }
 
     private static func preheat(_ entries: [ClusterPreheat]) -> String {

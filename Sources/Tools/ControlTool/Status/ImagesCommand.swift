@@ -106,13 +106,13 @@ enum ImagesText {
             [
                 name(references(of: image)), image.manifestDigest.short,
                 state(of: image) + (preheated.contains(image.manifestDigest) ? ", preheated" : ""),
-                Table.bytes(image.rawBytes),
+                Table.bytes(image.registryBytes ?? image.rawBytes),
                 Table.bytes(image.residentBytes),
                 image.lowerLayersOnly == true ? "-" : Table.percent(image.residentBytes, of: image.rawBytes),
             ]
         }
         return Table.render(
-            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "CACHED", "%"], rows: rows, right: [3, 4, 5])
+            header: ["IMAGE", "DIGEST", "STATE", "SIZE", "ON DISK", "%"], rows: rows, right: [3, 4, 5])
     }
 
     /// A holder opens an image by its digest, which has a column of its own, so the names of other nodes replace that.

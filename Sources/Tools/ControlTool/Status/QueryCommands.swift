@@ -8,7 +8,7 @@ import Settings
 struct StatCommand: AsyncParsableCommand {
     static let configuration = CommandConfiguration(
         commandName: "stat",
-        abstract: "Show health and download statistics for this node or all nodes.",
+        abstract: "Show the saving, health and download statistics for this node or all nodes.",
         discussion: """
             EXAMPLES:
               chunkctl stat
@@ -77,8 +77,7 @@ enum StatText {
     private static func lead(_ stat: StatReply) -> [(String, String)] {
         let problems: [(String, String)] = stat.problems.map { ("problem", $0.message) }
         let health: String = (problems.isEmpty ? "healthy" : "UNHEALTHY") + caveat(stat.registryOutages)
-        return [("health", health)] + problems + outages(stat.registryOutages)
-            + savings(stat.traffic)
+        return saving(stat.saving) + [("health", health)] + problems + outages(stat.registryOutages)
     }
 
     /// What follows the verdict on health.
@@ -96,7 +95,11 @@ enum StatText {
             )
         }
         return rows + [
-            ("hint", "pulls by tag need the registry unless cluster.tagFallback is set"),
+            (
+                "hint",
+                "with cluster.tagFallback, pulls use its earlier answers. You can set that now, "
+                    + "but mirror-only nodes need it beforehand for tags"
+            ),
             ("hint", "if it is up, the agent may lack the node's CAs or proxy: run chunkctl doctor"),
         ]
     }
@@ -136,15 +139,21 @@ enum StatText {
             right: [1, 2, 3, 4])
     }
 
-    static func savings(_ traffic: TrafficStat) -> [(String, String)] {
-        let total: UInt64 = traffic.downloadedBytes
-        let share: String = "\(Table.percent(traffic.peerBytes, of: total)) of \(Table.bytes(total)) downloaded"
-        var rows: [(String, String)] = [
-            ("from peers", total == 0 ? "nothing downloaded yet" : share),
-            ("from registries", Table.bytes(traffic.registryBytes)),
-        ]
-        if traffic.storeBytes > 0 { rows.append(("from buckets", Table.bytes(traffic.storeBytes))) }
-        return rows
+    /// No row for an older chunkd. The web page has the same words in nodes.js.
+    static func saving(_ saving: Saving?) -> [(String, String)] {
+        guard let saving else { return [] }
+        let (sent, plain) = (saving.sentBytes, saving.plainBytes)
+        let start = "the registries sent \(Table.bytes(sent))"
+        let both = "\(start) instead of \(Table.bytes(plain))"
+        let text =
+            switch (sent, plain) {
+            case (0, 0): "nothing was pulled yet"
+            case (_, 0): "none: \(start), and no image was pulled"
+            case _ where sent < plain: "\(both) (\(Table.percent(plain - sent, of: plain)) less)"
+            case _ where sent == plain: "none: \(start), as without chunkd"
+            default: "none: \(both) (\(Table.bytes(sent - plain)) more)"
+            }
+        return [("saving", text)]
     }
 
     private static func mirror(_ stat: MirrorStat) -> [(String, String)] {

@@ -67,8 +67,8 @@ const imageTable = new PagedTable({
     {
       title: "Size",
       style: "number",
-      key: (image) => image.rawBytes ?? 0,
-      cell: (image) => (image.nodes ? bytes(image.rawBytes) : "–"),
+      key: (image) => image.registryBytes ?? image.rawBytes ?? 0,
+      cell: (image) => (image.nodes ? bytes(image.registryBytes ?? image.rawBytes) : "–"),
     },
     {
       title: "In the cluster",

@@ -1,7 +1,6 @@
 // The cluster's totals, this node's recent starts, and a row for each node.
 import { PagedTable, badge, compare, details, empty, find, html, note, render, table } from "./dom.js";
 import { bytes, count, number, percent, pulled, seconds, shortReference, time, words } from "./format.js";
-import { downloaded } from "./traffic.js";
 
 const MAX_STARTS = 10;
 
@@ -16,27 +15,35 @@ function verdict({ nodes, unanswered }) {
   return total === 1 ? "This node is healthy and has no peers" : `All ${number(total)} nodes are healthy`;
 }
 
+/** As in StatText.saving. */
+function savingText({ sentBytes: sent, plainBytes: plain }) {
+  if (sent === 0 && plain === 0) return "Nothing was pulled yet";
+  const start = `the registries sent ${bytes(sent)}`;
+  if (plain === 0) return `No saving: ${start}, and no image was pulled`;
+  if (sent === plain) return `No saving: ${start}, as without chunkd`;
+  return `${sent < plain ? "The registries" : "No saving: the registries"} sent ${bytes(sent)} instead of ${bytes(plain)}`;
+}
+
 export function showOverview(cluster) {
   lastCluster = cluster;
   const lastStart = starts.find((pull) => pull.seconds !== undefined);
-  const { traffic, blockedReaders, failedReads, cacheBytes, freeBytes } = cluster.totals;
+  const { saving, totals: { blockedReaders, failedReads, cacheBytes, freeBytes } } = cluster;
+  const saved = saving ? Math.max(0, saving.plainBytes - saving.sentBytes) : 0;
   const missing = cluster.unanswered.length;
   const age = cluster.ageSeconds >= 5 ? `, ${Math.round(cluster.ageSeconds)} s ago` : "";
   const tile = (title, value, detail, tone) =>
     html("div", { class: tone }, html("dt", {}, title), html("dd", {}, html("strong", {}, value), note(detail)));
   render(find("#overview"),
     html("div", { class: "verdict" },
-      html("h2", {}, verdict(cluster)),
+      saving && html("h2", {}, savingText(saving)),
+      badge(missing > 0 || cluster.nodes.some((node) => node.problems.length > 0) ? "warning" : "good", verdict(cluster)),
       missing > 0 && badge("bad", `${number(missing)} did not answer`),
       (cluster.registryOutages ?? []).map(({ host, cause }) => badge("bad", `Registry ${host} is down: ${cause}`)),
-      note(`Seen from ${cluster.node}${age}. Totals count from each agent's start.`)),
+      note(`Seen from ${cluster.node}${age}`)),
     html("dl", { class: "tiles" },
-      tile("Served by peers", percent(traffic.peerBytes, downloaded(traffic)),
-        `${bytes(traffic.peerBytes)} of ${bytes(downloaded(traffic))}`, "good"),
-      tile("From the registry", bytes(traffic.registryBytes),
-        traffic.storeBytes > 0 ? `and ${bytes(traffic.storeBytes)} from buckets` : "as transferred"),
-      tile("Last start", lastStart ? seconds(lastStart.seconds) : "–",
-        lastStart ? `pulled ${pulled(lastStart.method)} on this node` : "no pull on this node yet"),
+      saving && tile("Registry traffic saved", percent(saved, saving.plainBytes), bytes(saved), saved > 0 ? "good" : undefined),
+      tile("Last pull", lastStart ? seconds(lastStart.seconds) : "–",
+        lastStart ? `${pulled(lastStart.method)}, on this node` : "no pull on this node yet"),
       tile("Blocked readers", number(blockedReaders), count(failedReads, "failed read"),
         blockedReaders > 0 ? "warning" : undefined),
       tile("Cached", bytes(cacheBytes), `${bytes(freeBytes)} free`)));

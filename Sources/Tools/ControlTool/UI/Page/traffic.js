@@ -13,7 +13,7 @@ const HEIGHT = 190;
 /** Further zones are drawn as one. */
 const MAX_ZONES = 5;
 
-export const downloaded = (traffic) => sum(SOURCES, (source) => traffic[source.field]);
+const downloaded = (traffic) => sum(SOURCES, (source) => traffic[source.field]);
 
 // Downloads over time
 
@@ -184,19 +184,20 @@ function flowChart(flows, nodeCounts) {
     targets.ends.map((end) => marker(end, right, `${bytes(end.bytes)}, ${count(nodeCounts(end.name), "node")}`)));
 }
 
-const onTheWire = (zone) => zone.originBytes + zone.sameZoneBytes + zone.otherZoneBytes;
-
 function wireTable(zones) {
   const amount = (title, value) => ({ title, style: "number", cell: (zone) => bytes(value(zone)) });
   return zones.length > 0 && table([
     { title: "Zone", cell: (zone) => zone.zone || "–" },
-    amount("Plain pulls", (zone) => zone.plainPullBytes),
-    amount("On the wire", onTheWire),
-    amount("From other zones", (zone) => zone.otherZoneBytes),
+    amount("From registries", (zone) => zone.originBytes),
+    amount("Same zone", (zone) => zone.sameZoneBytes),
+    amount("Other zones", (zone) => zone.otherZoneBytes),
   ], zones.slice(0, 100));
 }
 
 export function showZones(cluster) {
+  const hasZones = new Set(cluster.nodes.map((node) => node.zone)).size > 1;
+  find("#zones").parentElement.hidden = !hasZones;
+  chart.parentElement.classList.toggle("wide", hasZones);
   const all = flowsOf(cluster, zoneName).sort((a, b) => b.bytes - a.bytes);
   if (all.length === 0) return render(find("#zones"), empty("No traffic yet."));
   const largest = [...Map.groupBy(cluster.nodes, (node) => node.zone)]
