@@ -132,7 +132,7 @@ package final class AgentRuntime: Sendable {
         }
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
-        indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store) }
+        indexerHTTP = link.map { IndexerHTTP($0.address, store: $0.store, originBytes: metrics.originBytes) }
         let indexer: IndexerClient? = indexerHTTP.map { IndexerClient($0) }
         buckets = .forAgent(settings, indexer: indexerHTTP, work: layerWork, fetchQueue: fetchQueue, logger: logger)
         registry.use(buckets: buckets)

@@ -1,8 +1,10 @@
+import AgentTelemetry
 import ChunkCore
 import HTTPTransfer
 import LazyIndex
 import PeerNetwork
 import Synchronization
+import Telemetry
 
 /// A node's connection to the indexer, over mutual TLS. Thread-safe.
 final class IndexerHTTP: IndexerConnection {
@@ -23,9 +25,12 @@ final class IndexerHTTP: IndexerConnection {
 
     private let address: PeerAddress
     private let http: PeerHTTP
+    private let originBytes: Counter?
     private let state: Mutex<State> = Mutex(State())
 
-    init(_ address: PeerAddress, store: IdentityStore) {
+    /// - Parameter originBytes: grows by what the indexer has read from buckets.
+    init(_ address: PeerAddress, store: IdentityStore, originBytes: Counter? = nil) {
+        self.originBytes = originBytes
         self.address = address
         http = PeerHTTP(store: store)
     }
@@ -49,6 +54,8 @@ final class IndexerHTTP: IndexerConnection {
             do throws(PeerError) {
                 let (found, result): (NodeName, TransferResult) = try await perform(call, name, limit: limit)
                 state.withLock { $0 = State(name: found) }
+                originBytes?.increment(
+                    by: result.head.first(AgentMetrics.originBytesHeader).flatMap { UInt64($0) } ?? 0)
                 return (result.head.status, result.body)
             } catch {
                 // After a restart of the indexer, an idle connection is broken, and its name may have changed.

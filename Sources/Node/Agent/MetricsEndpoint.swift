@@ -35,7 +35,7 @@ final class MetricsEndpoint: Sendable {
             obstacle(query).map { (503, "\(ControllerProtocol.notReady)\($0)\n") } ?? (200, "ok\n")
         }
         let pull: TelemetryServer.Page = { [metrics, pod = PodEnvironment()] query in
-            PullQuery.answer(query, from: metrics.pulls.all ?? [], pod: pod, unixSeconds: WallClock.seconds)
+            PullQuery.answer(query, from: metrics.pulls.facts, pod: pod, unixSeconds: WallClock.seconds)
         }
         await servedPort.open { [self] in
             let server = try await TelemetryServer.start(

@@ -193,7 +193,7 @@ package final class MirrorEndpoint: Sendable {
             return try await HTTPServer.start(
                 host: settings.listen.host, port: settings.listen.port, group: EventLoops.mirror, policy: .mirror,
                 onLoss: dependencies.metrics.serving.losses(at: .mirror), onShortage: onShortage,
-                respond: PrefixedResponder(service).respond)
+                respond: PlainDownloads(of: PrefixedResponder(service), dependencies.metrics).respond)
         }
         unlink(socket)
         let file: File = try StreamListener.bind(path: socket)
@@ -201,7 +201,7 @@ package final class MirrorEndpoint: Sendable {
         try retrying("chmod", socket) { chmod(socket, 0o660) }
         return try await HTTPServer.start(
             socket: try StreamListener.duplicate(file), group: EventLoops.mirror, policy: .mirror,
-            respond: PrefixedResponder(service).respond)
+            respond: PlainDownloads(of: PrefixedResponder(service), dependencies.metrics).respond)
     }
 
     /// The bound port; 0 while there is none.

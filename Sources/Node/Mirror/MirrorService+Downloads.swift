@@ -104,7 +104,6 @@ extension MirrorService {
                 dependencies.metrics.pulls.count(unasked, isFromPeer: false, of: image.manifest)
             }
         }
-        dependencies.metrics.plainPullBytes.increment(by: blob.size)
         await dependencies.disk.run {
             guard let draft = spool.takeDraft() else { return }
             _ = tolerating("cannot store a blob of the mirror") {

@@ -38,10 +38,14 @@ def test_nodes_in_turn(scene):
 
 
 def test_nodes_at_once(scene):
-    files = scene.put({f"{number}.safetensors": scene.weights(20) for number in range(6)})
+    def counted():
+        return sum(node.control("stat")["saving"]["sentBytes"] for node in scene.nodes)
+
+    files, before = scene.put({f"{number}.safetensors": scene.weights(20) for number in range(6)}), counted()
     for mounted in scene.mount_at_once(scene.nodes, scene.reference, **READER):
         expect_files(mounted, files)
     expect_at_most(scene.front.sent(), 2.1 * sum(map(len, files.values())))
+    rig.until(60, "the saving includes what the indexer has read", lambda: abs((counted() - before) / scene.front.sent() - 1) < 0.05)
 
 
 def test_new_version(scene):

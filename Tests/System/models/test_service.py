@@ -49,6 +49,19 @@ def test_standard_clients(bed: Testbed) -> None:
     expect_files(bed.nodes[2].mount(f"hf://datasets/{bed.repository}", "--include", "README.md"), {"README.md": b"# Rows\n"})
 
 
+def test_saving(bed: Testbed) -> None:
+    """each download of a client counts once, also from the node's cache, and a model has the size of its files"""
+    files, before = bed.model(5), bed.node.control("stat")["saving"]
+    bed.publish(files)
+    for _ in range(2):
+        download(bed, bed.node, bed.repository)
+    after, size = bed.node.control("stat")["saving"], sum(map(len, files.values()))
+    expect_equal({name: round((after[name] - before[name]) / size, 1) for name in after}, {"sentBytes": 1, "plainBytes": 2})
+    bed.nodes[1].mount(bed.reference)
+    expect_equal([image["registryBytes"] for image in bed.nodes[1].control("images")["images"]
+                  if any(bed.repository in name for name in image["references"])], [size])
+
+
 def test_callers_own_token(bed: Testbed) -> None:
     """a gated file on the node goes only to callers whose token the Hub accepts now, and the token is not stored"""
     files = bed.model(5)

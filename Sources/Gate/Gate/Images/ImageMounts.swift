@@ -6,6 +6,7 @@ import Synchronization
 
 /// Mounts and unmounts images. The caller holds `ImageAdmin.turn`.
 final class ImageMounts: Sendable {
+    let lost = LostMounts()
     private let store: Store
     private let blobs: BlobTable
     private let engine: any Engine
@@ -275,13 +276,17 @@ final class ImageMounts: Sendable {
         guard let table = tolerating("cannot read the mount table", { try MountTable(store.directory) }) else { return }
         let found: [MountEntry] = table.entries.filter { SpreadFile.isNamed(by: $0.imageSource) }
         spread.withLock { $0 = Set(MountTable(directory: store.directory, entries: found).images) }
-        for image in table.images where engine.hasLost(image, mounts: table[image], isFresh: isFresh) { revive(image) }
+        let dead = table.images.filter { engine.hasLost($0, mounts: table[$0], isFresh: isFresh) }
+        let users =
+            dead.isEmpty
+            ? nil : tolerating("cannot find the users of dead mounts") { try self.users(countsCopies: false) }
+        for image in dead { revive(image, users: users?.users[image.hex] ?? []) }
     }
 
-    private func revive(_ digest: Digest) {
+    private func revive(_ digest: Digest, users: [ImageUsers.User]) {
         do throws(SystemError) {
             try unmountFiles(of: digest, lazily: true)
-            counters.add(.lostMounts)
+            lost.note(users: users)
             log.log(.warning, "image mounted again: restart its containers", ["image": "\(store.name(of: digest))"])
             mountAgain(digest)
         } catch { log.log(.error, "cannot remove a dead mount", ["image": "\(digest)", "error": "\(error)"]) }

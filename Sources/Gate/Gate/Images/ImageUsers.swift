@@ -9,13 +9,21 @@ import LinuxSystem
 ///
 /// A namespace without a process has no table to read. `LiveImages.isAlive` notices its mounts too, but cannot name them.
 struct ImageUsers {
-    private struct User {
-        /// Text for an error message.
-        var text: String
+    struct User {
+        var place: String
         /// The mount, and the process in whose table it was found; nil for this one. Its number alone would not do,
         /// since the kernel gives that to later mounts.
         var mount: MountEntry
         var pid: pid_t?
+
+        /// For an error message.
+        var text: String { place + ImageUsers.words(for: pid) }
+
+        /// Whether that mount is still there. This reads one table instead of all.
+        var remains: Bool {
+            let table = try? readProcFile("/proc/\(pid.map(String.init) ?? "self")/mountinfo")
+            return MountEntry.parse(table ?? []).contains(mount)
+        }
     }
 
     /// A mount through which a process sees an image.
@@ -30,8 +38,8 @@ struct ImageUsers {
         var pid: pid_t?
     }
 
-    /// One user per image, by the hexadecimal digest.
-    private var users: [String: User] = [:]
+    /// By the hexadecimal digest of the image.
+    private(set) var users: [String: [User]] = [:]
     /// The gate's own mounts by the hexadecimal digest, with their place in the file system that carries them.
     private var own: [String: Seat] = [:]
     private let images: String
@@ -59,9 +67,8 @@ struct ImageUsers {
         found.findOwn(table)
         var sights = found.look(through: table, of: nil)
         try MountEntry.eachOtherTable(than: table) { sights += found.look(through: $0, of: $1) }
-        for sight in sights where found.users[sight.image] == nil && !found.isOfAnotherGate(sight) {
-            found.users[sight.image] = User(
-                text: sight.place + Self.words(for: sight.pid), mount: sight.mount, pid: sight.pid)
+        for sight in sights where !found.isOfAnotherGate(sight) {
+            found.users[sight.image, default: []].append(User(place: sight.place, mount: sight.mount, pid: sight.pid))
         }
         return found
     }
@@ -69,16 +76,10 @@ struct ImageUsers {
     private init(_ directory: StoreDirectory) { (images, links) = (directory.root + "/images", LayerLinks(directory)) }
 
     /// The use of the image; nil when no mount beside the gate's own shows it.
-    subscript(image: Digest) -> String? { users[image.hex]?.text }
+    subscript(image: Digest) -> String? { users[image.hex]?.first?.text }
 
-    /// The use of the image, if that mount is still there. This reads one table instead of all.
-    func confirmed(_ image: Digest) -> String? {
-        guard let user = users[image.hex],
-            let table = try? readProcFile("/proc/\(user.pid.map(String.init) ?? "self")/mountinfo"),
-            MountEntry.parse(table).contains(user.mount)
-        else { return nil }
-        return user.text
-    }
+    /// The use of the image, if that mount is still there.
+    func confirmed(_ image: Digest) -> String? { users[image.hex]?.first.flatMap { $0.remains ? $0.text : nil } }
 
     private mutating func findOwn(_ table: [UInt8]) {
         let entries = MountEntry.parse(table)

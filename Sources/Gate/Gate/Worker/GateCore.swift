@@ -131,6 +131,7 @@ final class GateCore: Sendable {
         out[.blockedReaders] = UInt64(blocked.reduce(0) { $0 + $1.count })
         out[.oldestBlockedMilliseconds] = UInt64(oldest.map { Monotonic.now.milliseconds(since: $0) } ?? 0)
         out[.taintedImages] = UInt64(images.taints.count())
+        out[.lostMounts] = images.mounts.lost.count
         out[.deviceFiles] = engine.way.rawValue
         out[.engineReason] = EngineChoice.reason(needsMarks: engine.needsMarks, options, kernel).rawValue
         out[.kernelDefect] = kernel.defect?.rawValue ?? 0

@@ -27,7 +27,7 @@ final class HubServer: Sendable {
             let server = try await HTTPServer.start(
                 host: address.host, port: address.port, group: EventLoops.mirror, policy: Self.policy,
                 onLoss: images.dependencies.metrics.serving.losses(at: .hub), onShortage: onShortage,
-                respond: HubResponder(images).respond)
+                respond: PlainDownloads(of: HubResponder(images), images.dependencies.metrics).respond)
             self.server.withLock { $0 = server }
             return server.channel
         }

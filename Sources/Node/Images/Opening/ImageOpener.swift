@@ -423,7 +423,10 @@ package struct ImageOpener {
     ) async throws(AgentError) {
         let state = ImageTable.State(
             info: opened.info, keys: manifest.keys, lacksUpperLayers: manifest.lacksUpperLayers(in: opened.info))
-        try await attach(state, on: opened.connection, .loaded(isServed: isServed), pulled: pulled)
+        // The Hub service counts what its clients take.
+        try await attach(
+            state, on: opened.connection, .loaded(isServed: isServed),
+            pulled: manifest.request.isStreamed ? [] : pulled)
     }
 
     /// The same for blobs under any keys.

@@ -109,7 +109,8 @@ extension LayerPuller {
             admit: { try await source.admit(size($0), of: copy.layer.diffID) },
             fetch: { number in
                 if let own: [UInt8] = await work.run({ blob.copy(of: runs[number]) }) { return own }
-                let found: [UInt8]? = try await source.fetcher.fromPeers(size: size(number)) { timeout in
+                let stored = copy.layer.descriptor.share(size(number), of: blob.index.rawSize)
+                let found = try await source.fetcher.fromPeers(size: size(number), storedSize: stored) { timeout in
                     try await copy.cluster.transfers
                         .fetch(
                             runs[number], of: blob, in: source.origin.name, within: timeout, isLastResort: isLastResort,

@@ -121,10 +121,13 @@ package struct PieceFetcher: Sendable {
     }
 
     /// Runs a request that only peers can answer, under the same limits as a piece. `request` gets its timeout.
-    package func fromPeers<Value>(size: UInt64, _ request: (Duration) async throws -> Value?) async throws -> Value? {
+    /// - Parameter storedSize: what the same data takes in the registry.
+    package func fromPeers<Value>(
+        size: UInt64, storedSize: UInt64, _ request: (Duration) async throws -> Value?
+    ) async throws -> Value? {
         let start: ContinuousClock.Instant = .now
         guard let value = try await request(Self.peerTimeout) else { return nil }
-        meter?.record(size, nil, .now - start)
+        meter?.record(storedSize, nil, .now - start)
         try await meter?.admit(size, nil)
         return value
     }

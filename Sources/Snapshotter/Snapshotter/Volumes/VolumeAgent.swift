@@ -11,6 +11,7 @@ struct VolumeAgent: Sendable {
     private struct Request: Encodable {
         let reference: String
         let credentials: VolumeSource.Credentials?
+        var podUID: String?
     }
 
     private struct Image: Codable { let manifestDigest: Digest }
@@ -70,7 +71,8 @@ struct VolumeAgent: Sendable {
     /// Has chunkd check the source's credentials and mount its image. A download that takes too long is reported as a
     /// failure with its progress: the kubelet turns that into an event and calls again, and chunkd continues meanwhile.
     func open(_ source: VolumeSource) async -> Result<Digest, RPCError> {
-        let request: Request = Request(reference: source.reference.description, credentials: source.credentials)
+        let request = Request(
+            reference: source.reference.description, credentials: source.credentials, podUID: source.podUID)
         let received: Monitor<[UInt8]> = Monitor([])
         do {
             let response: ControlSocket.Response = try await socket.post(

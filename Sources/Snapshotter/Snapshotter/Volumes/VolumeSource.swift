@@ -32,10 +32,12 @@ package struct VolumeSource: Sendable {
     package let reference: Reference
     /// Nil for anonymous access.
     package let credentials: Credentials?
+    let podUID: String?
 
     package init(attributes: [String: String], secret: [String: String]) throws(RPCError) {
         let reference: Reference = try Self.reference(in: attributes)
         self.reference = reference
+        podUID = attributes[Self.kubeletPrefix + "pod.uid"]
         if reference.originKind == .bucket {
             let profile: BucketProfile = try Self.profile(attributes, secret)
             credentials = profile.isEmpty ? nil : Credentials(s3: profile.variables)
