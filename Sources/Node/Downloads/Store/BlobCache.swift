@@ -38,6 +38,8 @@ package final class BlobCache: StoredParts.Store {
         var used: ContinuousClock.Instant?
         /// When its time of use was last written to disk.
         var touched: ContinuousClock.Instant?
+        /// Whether a pod's request has brought it here, and not a pull of the node.
+        var isForPod = false
 
         var size: UInt64 { stored.blob.size }
         var isOwn: Bool { if case .own = copy { true } else { false } }
@@ -51,6 +53,8 @@ package final class BlobCache: StoredParts.Store {
         private(set) var bytes: UInt64 = 0
         /// Bytes of the blobs that are being written.
         var reserved: UInt64 = 0
+        /// The same for pods. The node's pulls do not yield to these.
+        var reservedForPods: UInt64 = 0
         var uses: UInt64 = 0
         var drafts: UInt64 = 0
         /// Whether containerd was last seen to discard a layer after unpacking it.
@@ -70,8 +74,10 @@ package final class BlobCache: StoredParts.Store {
             return uses
         }
 
-        /// The blobs that have their own file, the least recently used first.
-        var evictable: [Entry] { entries.values.filter(\.isOwn).sorted { $0.use < $1.use } }
+        /// The blobs that have their own file, those of pods first, and then the least recently used.
+        var evictable: [Entry] {
+            entries.values.filter(\.isOwn).sorted { ($0.isForPod ? 0 : 1, $0.use) < ($1.isForPod ? 0 : 1, $1.use) }
+        }
     }
 
     /// Limit of small blobs. Every image leaves its config, and the quota alone would keep millions of them.
@@ -83,7 +89,7 @@ package final class BlobCache: StoredParts.Store {
     private static let touchInterval: Duration = .seconds(3600)
 
     let directory: String
-    private let quota: UInt64
+    package let quota: UInt64
     private let softQuotaGrace: Duration?
     let budget: SpaceBudget
     private let work: WorkQueue
@@ -135,7 +141,7 @@ package final class BlobCache: StoredParts.Store {
     }
 
     /// - Parameter checksums: nil unless this process has just verified the blob.
-    func insert(_ blob: Descriptor, _ copy: Copy, checksums: [PieceChecksum]? = nil) {
+    func insert(_ blob: Descriptor, _ copy: Copy, checksums: [PieceChecksum]? = nil, isForPod: Bool = false) {
         let stored = StoredBlob(
             blob, checksums: checksums, work: work,
             open: { [weak self] () throws(SystemError) in
@@ -144,7 +150,9 @@ package final class BlobCache: StoredParts.Store {
             }, onLoss: { [weak self] in self?.remove($0) })
         let now: ContinuousClock.Instant? = checksums == nil ? nil : .now
         state.withLock { state in
-            state[blob.digest] = Entry(stored: stored, copy: copy, use: state.nextUse(), used: now, touched: now)
+            state[blob.digest] = Entry(
+                stored: stored, copy: copy, use: state.nextUse(), used: now, touched: now,
+                isForPod: isForPod && state[blob.digest]?.isForPod != false)
         }
     }
 
@@ -198,20 +206,27 @@ package final class BlobCache: StoredParts.Store {
     // MARK: - Writing
 
     /// Begins to write a blob, and evicts others to make room. Nil if it does not fit the quota.
-    package func begin(_ blob: Descriptor) throws(SystemError) -> BlobDraft? {
-        guard softQuotaGrace != nil || blob.size <= quota else { return nil }
-        evict(toFit: blob.size)
+    /// - Parameter isForPod: the quota is then never soft.
+    package func begin(_ blob: Descriptor, isForPod: Bool = false) throws(SystemError) -> BlobDraft? {
+        let isSoft = softQuotaGrace != nil && !isForPod
+        guard isSoft || blob.size <= quota else { return nil }
+        if isForPod { evictForPod(toFit: blob.size) } else { evict(toFit: blob.size) }
         let number: UInt64? = state.withLock { state in
-            guard softQuotaGrace != nil || state.bytes + state.reserved + blob.size <= quota else { return nil }
-            state.reserved += blob.size
+            let taken = state.bytes + state.reserved + (isForPod ? state.reservedForPods : 0)
+            guard isSoft || taken + blob.size <= quota else { return nil }
+            if isForPod { state.reservedForPods += blob.size } else { state.reserved += blob.size }
             state.drafts += 1
             return state.drafts
         }
         guard let number else { return nil }
-        let end: @Sendable () -> Void = { [weak self] in self?.state.withLock { $0.reserved -= blob.size } }
+        let end: @Sendable () -> Void = { [weak self] in
+            self?.state.withLock { if isForPod { $0.reservedForPods -= blob.size } else { $0.reserved -= blob.size } }
+        }
         let path = "\(directory)/new/\(blob.digest.hex).\(number)"
         do throws(SystemError) {
-            return BlobDraft(try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW), path: path, end: end)
+            return BlobDraft(
+                try File(path: path, flags: O_RDWR | O_CREAT | O_EXCL | O_NOFOLLOW), path: path, isForPod: isForPod,
+                end: end)
         } catch {
             end()
             throw error
@@ -225,7 +240,9 @@ package final class BlobCache: StoredParts.Store {
         guard let temporary = draft.path else { preconditionFailure("a draft of another store") }
         if let origin { try writeOrigin(origin, of: blob) }
         try Directory.rename(temporary, to: path(blob.digest))
-        insert(blob, .own, checksums: checksums)
+        insert(blob, .own, checksums: checksums, isForPod: draft.isForPod)
+        // The node's pulls may have taken its space meanwhile.
+        if draft.isForPod { evict(toFit: 0) }
     }
 
     func writeOrigin(_ origin: String, of blob: Descriptor) throws(SystemError) {
@@ -245,8 +262,23 @@ package final class BlobCache: StoredParts.Store {
         for entry in state.withLock({ $0.evictable }) where softQuotaGrace == nil || entry.size > Self.smallSize {
             let total: UInt64 = state.withLock { $0.bytes + $0.reserved + size }
             guard total > quota else { return }
-            if let softQuotaGrace, total < quota + entry.size || entry.wasUsed(within: softQuotaGrace) { return }
+            if let softQuotaGrace, !entry.isForPod, total < quota + entry.size || entry.wasUsed(within: softQuotaGrace)
+            {
+                return
+            }
             evict(entry)
+        }
+    }
+
+    /// The same for a pod, which gets only the space of pods' blobs, and of layers that the node has not used lately.
+    private func evictForPod(toFit size: UInt64) {
+        evictSmall()
+        func fits() -> Bool { state.withLock { $0.bytes + $0.reserved + $0.reservedForPods + size <= quota } }
+        guard !fits() else { return }
+        for entry in state.withLock({ $0.evictable }).sorted(by: { $0.use < $1.use }) where !fits() {
+            if entry.isForPod || entry.size > Self.smallSize && !entry.wasUsed(within: Self.rolloutTime) {
+                evict(entry)
+            }
         }
     }
 
@@ -266,7 +298,7 @@ package final class BlobCache: StoredParts.Store {
     ) -> UInt64 {
         var freed: UInt64 = 0
         for entry in state.withLock({ $0.evictable }) where freed < bytes && !isSpared(entry.stored.blob) {
-            if self.bytes <= quota, entry.wasUsed(within: age) { continue }
+            if self.bytes <= quota, !entry.isForPod, entry.wasUsed(within: age) { continue }
             evict(entry)
             freed += entry.size
         }

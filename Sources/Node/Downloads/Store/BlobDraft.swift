@@ -7,11 +7,13 @@ package final class BlobDraft: Sendable {
     let file: File
     /// A temporary name, under which the blob is never served. Nil if it will not be cached.
     let path: String?
+    let isForPod: Bool
     private let end: @Sendable () -> Void
 
-    init(_ file: File, path: String? = nil, end: @escaping @Sendable () -> Void = {}) {
+    init(_ file: File, path: String? = nil, isForPod: Bool = false, end: @escaping @Sendable () -> Void = {}) {
         self.file = file
         self.path = path
+        self.isForPod = isForPod
         self.end = end
     }
 

@@ -60,9 +60,10 @@ package final class StoredBlob: Sendable {
 
     /// The blob's file, if this piece of it is intact. Nil unless the blob is verified.
     /// - Parameter opened: the file of an earlier piece, which outlasts the blob's eviction.
-    package func file(withPiece number: Int, opened: File? = nil) async -> File? {
+    /// - Parameter threads: those of the caller, if it has its own.
+    package func file(withPiece number: Int, opened: File? = nil, on threads: WorkQueue? = nil) async -> File? {
         guard let expected: PieceChecksum = checksums.withLock({ $0?[number] }) else { return nil }
-        return await work.run { [self] in
+        return await (threads ?? work).run { [self] in
             withFile(opened) { file throws(SystemError) in
                 try PieceChecksum(LayerPieces.range(of: number, in: blob.size), of: file) == expected ? file : nil
             }

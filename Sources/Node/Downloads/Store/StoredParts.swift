@@ -43,3 +43,13 @@ package struct StoredParts: PartProvider {
         _ = await store.stored(blob)?.file(withPiece: number)
     }
 }
+
+/// A second owner of the cache's blobs among peers. What it withdraws stays shared if the cache itself has shared it.
+package final class BlobCacheAlias: StoredParts.Store {
+    private let cache: BlobCache
+
+    package init(_ cache: BlobCache) { self.cache = cache }
+
+    package func stored(_ blob: Descriptor) -> StoredBlob? { cache.stored(blob) }
+    package func noteSent(_ bytes: UInt64, of blob: Digest) { cache.noteSent(bytes, of: blob) }
+}
