@@ -21,7 +21,7 @@ import Testing
         let fixture = try AgentFixture()
         let authority = try await TestAuthority.make()
         let files = try await authority.files("node")
-        let ports = try (0..<4).map { _ in try Ports.free() }
+        let ports = try (0..<5).map { _ in try Ports.free() }
         var others = try ports.map { try LoopbackListener.listen($0) }
         let settings = fixture.settings { settings in
             func address(_ port: UInt16) -> AgentSettings.ListenAddress {
@@ -37,6 +37,8 @@ import Testing
             settings.mirror.registries = [fixture.host]
             settings.mirror.listen = address(ports[2])
             settings.hub.listen = address(ports[3])
+            settings.mirror.serviceListen = address(ports[4])
+            settings.mirror.serviceRegistries = [fixture.host]
         }
         try await fixture.run(settings) { runtime in
             let serving = runtime.metrics.serving

@@ -56,7 +56,7 @@ private final class EndlessBody: StreamedBody {
         var policy: ResponderPolicy {
             switch self {
             case .mirror: .mirror
-            case .hub: HubServer.policy
+            case .hub: LocalServer.policy
             case .issuer: TLSEndpoint.policy
             case .webPage: UISite.policy
             case .dockerPlugin: DockerPlugin.policy

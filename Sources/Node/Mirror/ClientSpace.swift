@@ -14,16 +14,19 @@ final class ClientSpace: Sendable {
 
     private let spools: SpoolTable
     private let cache: BlobCache
+    /// A pod may never write what it reads, and must not make the node give up anything.
+    private let isForPods: Bool
     private let claims = Mutex<[Digest: (id: UInt64, lastPiece: ContinuousClock.Instant)]>([:])
 
-    init(spools: SpoolTable, cache: BlobCache) {
-        self.spools = spools
-        self.cache = cache
+    init(_ dependencies: MirrorService.Dependencies) {
+        spools = dependencies.spools
+        cache = dependencies.cache
+        isForPods = dependencies.isForPods
     }
 
     /// Notes that the client is to get a layer from this offset, so that no new copy takes its space.
     func expect(_ blob: Descriptor, from offset: UInt64) {
-        guard blob.size > BlobCache.smallSize else { return }
+        guard blob.size > BlobCache.smallSize, !isForPods else { return }
         let (budget, total) = (spools.budget, Self.writesPerByte * min(blob.size, SpaceLedger.maxSize))
         claims.withLock { claims in
             let id: UInt64 = claims[blob.digest]?.id ?? budget.begin([blob.digest: total])
@@ -34,7 +37,7 @@ final class ClientSpace: Sendable {
 
     /// Call it once a piece has arrived, so that a layer which is merely listed evicts nothing. It blocks.
     func makeRoom(for blob: Descriptor, from offset: UInt64) {
-        guard blob.size > BlobCache.smallSize else { return }
+        guard blob.size > BlobCache.smallSize, !isForPods else { return }
         expect(blob, from: offset)
         func shortfall() -> UInt64 { tolerating("cannot measure the disk") { try spools.budget.shortfall() } ?? 0 }
         guard shortfall() > 0 else { return }

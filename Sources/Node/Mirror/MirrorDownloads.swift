@@ -1,5 +1,7 @@
 import ChunkCore
+import Concurrency
 import Downloads
+import LinuxSystem
 import OCISpec
 import Synchronization
 
@@ -72,6 +74,18 @@ final class MirrorDownloads: Sendable {
     private let slots: Slots
 
     init(slots: @escaping Slots) { self.slots = slots }
+
+    /// Pods have their own slots: 32 for a repository, and fewer than 64 in all.
+    convenience init(_ dependencies: MirrorService.Dependencies) {
+        let ofPods = FairAllowance(each: 32)
+        self.init { [engine = dependencies.engine, isForPods = dependencies.isForPods] key in
+            guard isForPods else { return engine.mirrorSlot(for: key.blob, of: key.repository) }
+            guard let share = ofPods.take(1, for: key.repository) else { return nil }
+            return { [held = Monitor<FairAllowance.Share?>(share)] in held.withLock { $0 = nil } }
+        }
+    }
+
+    func isRunning(_ key: Key) -> Bool { state.withLock { $0.streams[key] != nil } }
 
     /// Whether a download must do without peers. One of them may have forged pieces for this repository, and is not
     /// identified yet. Or they would make it wait for another repository's download on this node, which may hang.

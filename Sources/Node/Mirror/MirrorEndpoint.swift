@@ -20,12 +20,15 @@ import Telemetry
 package final class MirrorEndpoint: Sendable {
     /// Number of threads that read, write and hash blobs. There are several, so that a large blob does not hold up the
     /// others.
-    private static let diskThreads: Int = max(3, Processors.usable)
+    static let diskThreads: Int = max(3, Processors.usable)
     /// Limit of requests per operation. It is low, since containerd goes on at the registry by itself.
     private static let attempts = 2
     private static let maintenanceInterval: Duration = .seconds(5)
 
     let service: MirrorService
+    /// Nil unless pods are served.
+    package let pods: PodMirror?
+    private var services: [MirrorService] { [service, pods?.service].compactMap { $0 } }
     private let settings: AgentSettings.Mirror
     private let following = Mutex<Task<Void, Never>?>(nil)
     private let registry: RegistryClient
@@ -73,6 +76,11 @@ package final class MirrorEndpoint: Sendable {
                 sharing: sharing, engine: engine, spools: spools, meter: meter, metrics: metrics,
                 mirrorMetrics: mirrorMetrics,
                 logger: logger, outages: outages))
+        pods = try settings.serviceListen.map { [node = service.dependencies] _ in
+            try PodMirror(
+                beside: node, registries: settings.serviceRegistries, directory: directory + "/pods",
+                configuration: Self.impatient(configuration))
+        }
         limitRegistries(configuration)
     }
 
@@ -159,6 +167,7 @@ package final class MirrorEndpoint: Sendable {
         limitRegistries(configuration)
         registry.reconfigure(Self.impatient(configuration))
         dependencies.accesses.forget()
+        pods?.reconfigure(Self.impatient(configuration))
     }
 
     /// Serves until `stop`. The cluster must be running.
@@ -169,9 +178,8 @@ package final class MirrorEndpoint: Sendable {
     ) async {
         dependencies.engine.localBlobs.withLock { $0 = service }
         maintain()
-        let restoring: Task<Void, Never> = Task { [service] in await service.restore() }
-        service.restoring.withLock { $0 = restoring }
-        if waitsForImages { await restoring.value }
+        for service in services { service.restoring.withLock { $0 = Task { await service.restore() } } }
+        if waitsForImages { await waitUntilRestored() }
         await servedPort.open { [self] in
             let server = try await listen(socket: socket, onShortage: onShortage)
             self.server.withLock { $0 = server }
@@ -186,7 +194,9 @@ package final class MirrorEndpoint: Sendable {
     }
 
     /// Returns when the images of an earlier process are shared again. Call it after `run`.
-    package func waitUntilRestored() async { await service.restoring.withLock { $0 }?.value }
+    package func waitUntilRestored() async {
+        for service in services { await service.restoring.withLock { $0 }?.value }
+    }
 
     private func listen(socket: String?, onShortage: @escaping @Sendable () -> Void) async throws -> HTTPServer {
         guard let socket else {
@@ -209,17 +219,18 @@ package final class MirrorEndpoint: Sendable {
 
     package func stop() async {
         await waitUntilRestored()
-        for task in [service.reviewing.withLock { $0.take() }, following.withLock { $0.take() }] {
+        for task in services.map({ $0.reviewing.withLock { $0.take() } }) + [following.withLock { $0.take() }] {
             task?.cancel()
             await task?.value
         }
         service.pullObserver.withLock { $0 = nil }
         dependencies.engine.localBlobs.withLock { $0 = nil }
-        service.isStopped.store(true, ordering: .relaxed)
+        for service in services { service.isStopped.store(true, ordering: .relaxed) }
         servedPort.close()
         let server: HTTPServer? = server.withLock { $0.take() }
         await server?.stop()
         await registry.shutDown()
-        dependencies.disk.stop()
+        await pods?.registry.shutDown()
+        for service in services { service.dependencies.disk.stop() }
     }
 }

@@ -33,13 +33,17 @@ extension MirrorService {
     /// containerd stores a layer just after its last byte.
     private static let adoptionInterval: Duration = .milliseconds(100)
 
+    /// containerd keeps nothing that pods pull.
+    private var reliesOnContainerd: Bool { !dependencies.isForPods && dependencies.cache.reliesOnContainerd }
+
     /// Joins the download of a blob, or starts one.
     /// - Parameter replacesCached: the caller has seen a cached copy, and cannot use it.
     func download(_ request: BlobRequest, from offset: UInt64, replacesCached: Bool) throws(MirrorDownloads.Refusal)
         -> MirrorBytes.Source
     {
         let blob: Descriptor = request.blob
-        guard blob.size <= LayerPieces.maxBlobSize else { throw .outcome(.size) }
+        guard blob.size <= LayerPieces.maxBlobSize, !dependencies.isForPods || blob.size <= dependencies.cache.quota
+        else { throw .outcome(.size) }
         let reader: BlobStream.Reader = try downloads.join(
             blob, of: request.reference.name, from: offset,
             isCached: { !replacesCached && dependencies.cache.stored(blob) != nil },
@@ -52,7 +56,11 @@ extension MirrorService {
         return { [self] range, offset in
             let start: ContinuousClock.Instant = waitingSince.withLock { $0.take() } ?? .now
             while .now - start < Self.maxPieceWait {
-                if let piece = try await reader.piece(with: range, within: Self.byteInterval) { return .piece(piece) }
+                if let piece = try await reader.piece(with: range, within: Self.byteInterval) {
+                    // Each of a pod's connections could hold a piece. The rest is relayed instead.
+                    if dependencies.isForPods, case .memory = piece { throw MirrorDownloads.Failure.disk }
+                    return .piece(piece)
+                }
                 guard offset < blob.size - 1, let byte = await Self.byte(at: offset, request) else { continue }
                 waitingSince.withLock { $0 = start }
                 return .byte(byte)
@@ -82,11 +90,12 @@ extension MirrorService {
         let name: (key: LayerKey, ignoresRanges: Bool)? = avoidsPeers ? nil : await name(of: request)
         var source: PieceSource = source(for: request, peers: name == nil ? nil : dependencies.cluster)
         source.ignoresRanges = name?.ignoresRanges == true
-        let use: LayerSpool.Use = cache.reliesOnContainerd && blob.size > BlobCache.smallSize ? .passing : .keeping
+        let use: LayerSpool.Use = reliesOnContainerd && blob.size > BlobCache.smallSize ? .passing : .keeping
         let isShared: Bool = name != nil && spools.keepsPieces
+        let isForPod = dependencies.isForPods
         let spool: LayerSpool = spools.begin(use, of: blob, key: name?.key, from: source) {
-            if let draft = try cache.begin(blob) { return draft }
-            guard isShared else { throw SystemError(ENOSPC, "keep mirror.quota") }
+            if let draft = try cache.begin(blob, isForPod: isForPod) { return draft }
+            guard isShared, !isForPod else { throw SystemError(ENOSPC, "keep mirror.quota") }
             return try BlobDraft(unnamedIn: spools.budget.directory)
         }
         var staysForPeers: Bool = false
@@ -100,7 +109,7 @@ extension MirrorService {
         if source.ignoresRanges, case let unasked = spool.table.bytesFromPeers, unasked < blob.size {
             dependencies.mirrorMetrics.bytes["registry"].increment(by: unasked)
             dependencies.metrics.downloadedBytes["registry"].increment(by: unasked)
-            if let image = request.image {
+            if let image = request.image, !isForPod {
                 dependencies.metrics.pulls.count(unasked, isFromPeer: false, of: image.manifest)
             }
         }
@@ -113,7 +122,7 @@ extension MirrorService {
         await noteStored(request)
         if let name, isShared, cache.stored(blob) != nil { share(blob, key: name.key) }
         // The indexer may still need a pull's spool.
-        staysForPeers = !spool.isOfMirror || isShared && cache.stored(blob) == nil && !cache.reliesOnContainerd
+        staysForPeers = !spool.isOfMirror || isShared && !isForPod && cache.stored(blob) == nil && !reliesOnContainerd
         stream.finish(checksums)
     }
 
@@ -122,7 +131,9 @@ extension MirrorService {
         // A config must not wait behind the pieces of other images.
         if request.blob.size <= LayerPieces.size { fetcher.priority = .onDemand }
         // containerd also gets the config of an image that the snapshotter pulls.
-        if let image = request.image, image.layers.contains(where: { $0.digest == request.blob.digest }) {
+        if !dependencies.isForPods, let image = request.image,
+            image.layers.contains(where: { $0.digest == request.blob.digest })
+        {
             let pulls: PullHistory = dependencies.metrics.pulls
             pulls.beginInMirror(request.reference.name, image.manifest)
             fetcher.alsoCount { pulls.count($0, isFromPeer: $1, of: image.manifest) }
@@ -135,8 +146,8 @@ extension MirrorService {
             fetcher.beforeRegistry { Task { await observer.onConfigRequest(pulled, manifest) } }
         }
         var source = PieceSource(
-            origin: request.reference, fetcher: fetcher, peers: peers, engine: dependencies.engine, priority: .demand,
-            stalls: StalledDownloads(), work: dependencies.disk)
+            origin: request.reference, fetcher: fetcher, peers: peers, engine: dependencies.engine,
+            priority: dependencies.isForPods ? .prefetch : .demand, stalls: StalledDownloads(), work: dependencies.disk)
         // No piece is retried, since the client continues at the registry.
         source.timeout = .zero
         source.isForMirror = true
@@ -154,14 +165,14 @@ extension MirrorService {
     private func handOver(_ stream: BlobStream, _ request: BlobRequest) async {
         let (blob, cache) = (request.blob, dependencies.cache)
         while !stream.isIdle, !isStopped.load(ordering: .relaxed) {
-            if cache.stored(blob) != nil, !cache.reliesOnContainerd || blob.size <= BlobCache.smallSize { return }
+            if cache.stored(blob) != nil, !reliesOnContainerd || blob.size <= BlobCache.smallSize { return }
             let isStored: Bool = await dependencies.disk.run {
                 cache.adopt(blob, checksums: stream.checksums, from: request.reference.name)
             }
             if isStored { return await noteStored(request) }
             try? await Task.sleep(for: Self.adoptionInterval)
         }
-        if blob.size > BlobCache.smallSize { cache.noteNotKept() }
+        if blob.size > BlobCache.smallSize, !dependencies.isForPods { cache.noteNotKept() }
     }
 
     /// Classifies, counts and logs the error of a download. Refused credentials lose their access.
@@ -177,8 +188,11 @@ extension MirrorService {
             }
         let digest: Digest = request.blob.digest
         if failure == .denied { imageTable.withLock { $0.revoke(request.access, request.reference) } }
-        dependencies.mirrorMetrics.failures[failure.reason].increment()
-        dependencies.metrics.events.note(.sourceFailed, "mirror", "\(failure.reason): blob \(digest.short)")
+        // A pod could raise the node's alerts, and displace its events.
+        if !dependencies.isForPods {
+            dependencies.mirrorMetrics.failures[failure.reason].increment()
+            dependencies.metrics.events.note(.sourceFailed, "mirror", "\(failure.reason): blob \(digest.short)")
+        }
         let metadata: Logger.Metadata = [
             "repository": "\(request.reference.name)", "blob": "\(digest)", "reason": "\(failure.reason)",
             "error": "\(error)",

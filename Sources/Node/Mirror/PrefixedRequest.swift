@@ -8,6 +8,12 @@ package struct PrefixedRequest: Equatable, Sendable {
         case manifest(Reference)
         /// The reference has the blob's digest.
         case blob(Reference)
+
+        package var reference: Reference {
+            switch self {
+            case .manifest(let reference), .blob(let reference): reference
+            }
+        }
     }
 
     package let subject: Subject

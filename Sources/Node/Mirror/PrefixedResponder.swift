@@ -25,8 +25,9 @@ struct PrefixedResponder: HTTPResponder {
         case .blob(let reference):
             let answer = await forward(call, "blobs", reference)
             // After a manifest from the mirror, these clients no longer fall back to the registry.
-            guard [404, 502].contains(answer.status), call.method == "GET" else { return answer }
-            return await relay(reference, call) ?? answer
+            guard [404, 502].contains(answer.status), call.method == "GET", let access = service.access(reference, call)
+            else { return answer }
+            return await relay(reference, call, access) ?? answer
         }
     }
 
@@ -40,11 +41,15 @@ struct PrefixedResponder: HTTPResponder {
             let digest = try await access.client.resolve(reference).digest
             return await forward(call, "manifests", reference.byDigest(digest))
         } catch {
-            guard error.code == .notFound else { return service.refuse(.manifest, error, reference, access) }
-            // Clients look for signatures under tags, and take only this code to mean that there are none.
-            service.count(.manifest, .notFound)
-            return MirrorService.error(404, "MANIFEST_UNKNOWN", "manifest unknown")
+            return refuse(manifest: reference, error, access)
         }
+    }
+
+    func refuse(manifest: Reference, _ error: RegistryError, _ access: MirrorAccess) -> ServerResponse {
+        guard error.code == .notFound else { return service.refuse(.manifest, error, manifest, access) }
+        // Clients look for signatures under tags, and take only this code to mean that there are none.
+        service.count(.manifest, .notFound)
+        return MirrorService.error(404, "MANIFEST_UNKNOWN", "manifest unknown")
     }
 
     private func forward(_ call: ServerRequest, _ kind: String, _ reference: Reference) async -> ServerResponse {
@@ -59,21 +64,24 @@ struct PrefixedResponder: HTTPResponder {
     }
 
     /// Passes on a blob that the mirror cannot store. Nil if the registry does not give it to this caller.
-    private func relay(_ blob: Reference, _ call: ServerRequest) async -> ServerResponse? {
+    func relay(_ blob: Reference, _ call: ServerRequest, _ access: MirrorAccess) async -> ServerResponse? {
         let asked = call.field("range").flatMap { RequestedRange($0) }
-        guard let digest = blob.digest, let access = service.access(blob, call),
-            let size = try? await access.client.blobSize(digest, of: blob),
+        guard let digest = blob.digest, let size = try? await access.client.blobSize(digest, of: blob),
             let range = asked.map({ $0.range(of: size) }) ?? 0..<size
         else { return nil }
         var headers = [(name: "Content-Type", value: "application/octet-stream")]
         if asked != nil {
             headers.append(("Content-Range", "bytes \(range.lowerBound)-\(range.upperBound - 1)/\(size)"))
         }
-        let body = RelayedBlob(digest, range: range, of: blob, from: access.client) {
+        let body = relayed(digest, range: range, of: blob, access)
+        return ServerResponse(
+            asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
+    }
+
+    func relayed(_ digest: Digest, range: Range<UInt64>, of blob: Reference, _ access: MirrorAccess) -> RelayedBlob {
+        RelayedBlob(digest, range: range, of: blob, from: access.client) {
             [dependencies = service.dependencies] count in
             dependencies.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
         }
-        return ServerResponse(
-            asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
     }
 }

@@ -32,7 +32,10 @@ final class RelayedBlob: StreamedBody {
         download = Task { [pipe, control] in
             // After a failure the body is short, and the client sees its connection close.
             await tolerating("the mirror cannot relay a blob") {
-                try await registry.blobRange(digest, of: repository, range: range, priority: .bulk, control: control) {
+                // A client that stalls must not keep a connection from the pieces, which have the priority `bulk`.
+                try await registry.blobRange(
+                    digest, of: repository, range: range, priority: .prefetch, control: control
+                ) {
                     piece in
                     defer { pipe.changed.wake() }
                     return pipe.state.withLock { state in

@@ -15,7 +15,7 @@ extension ResponderPolicy {
     }
 
     /// The mirror endpoint. Only a token request has a body.
-    static var mirror: ResponderPolicy {
+    package static var mirror: ResponderPolicy {
         var policy: ResponderPolicy = .downloads(maxBodyBytes: MirrorToken.maxBodyBytes)
         policy.headers = [("Docker-Distribution-Api-Version", "registry/2.0")]
         return policy

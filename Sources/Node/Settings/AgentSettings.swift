@@ -253,6 +253,10 @@ package struct AgentSettings: Equatable, Sendable {
         package var quotaBytes: UInt64 = 0
         /// Whether clients without credentials may use this node's.
         package var usesNodeCredentials = false
+        /// Nil unless pods are served.
+        package var serviceListen: ListenAddress?
+        /// Like `registries`, for pods, and without `*`.
+        package var serviceRegistries: [String] = []
     }
 
     package var stateDirectory = ""

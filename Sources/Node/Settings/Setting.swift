@@ -273,14 +273,17 @@ extension Setting {
     }
 
     /// Names of registries or `*`, with commas; empty by default.
-    static func registries(_ key: String, _ field: any Field<[String]>, _ doc: String) -> Setting {
+    static func registries(_ key: String, _ field: any Field<[String]>, _ doc: String, allowsAll: Bool = true)
+        -> Setting
+    {
         Setting(key: key, form: listForm, defaultText: "", doc: doc, isSame: same(field)) { text, settings in
             var names: [String] = []
             for part in text.split(whereSeparator: { $0 == "," || $0 == " " }) {
                 // The name of a registry, as in a reference: with a dot, a port, or localhost.
                 let parsed: String? = try? Reference(registry: String(part), repository: "a").registry
-                guard let name = part == MirrorRequest.everyRegistry ? String(part) : parsed else {
-                    return "registries as HOST[:PORT], comma-separated, such as docker.io,registry.example:5000, or *"
+                guard let name = allowsAll && part == MirrorRequest.everyRegistry ? String(part) : parsed else {
+                    return "registries as HOST[:PORT], comma-separated, such as docker.io,registry.example:5000"
+                        + (allowsAll ? ", or *" : "")
                 }
                 if !names.contains(name) { names.append(name) }
             }

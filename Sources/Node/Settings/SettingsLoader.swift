@@ -78,6 +78,11 @@ package struct SettingsLoader: Sendable {
                 .contradiction, key: "mirror.registries", origin: origin,
                 "expected the registries to be mirrored, such as docker.io, because mirror.enabled is true; found none")
         }
+        if settings.mirror.serviceListen != nil, !settings.mirror.enabled || settings.mirror.serviceRegistries.isEmpty {
+            throw SettingsError(
+                .contradiction, key: "mirror.serviceListen", origin: origin,
+                "expected mirror.enabled to be true, and mirror.serviceRegistries to name the registries for pods")
+        }
     }
 
     /// Throws at an unknown `CHUNKD_*` name. Variables that Kubernetes sets for a Service called `chunkd…` are ignored.

@@ -291,6 +291,12 @@ package enum SettingsTable {
         .bool(
             "mirror.useNodeCredentials", \.mirror.usesNodeCredentials, false,
             "Use chunkd's own credentials for anonymous pulls. Any process on the node can then pull with them."),
+        .address(
+            "mirror.serviceListen", \.mirror.serviceListen, "off",
+            "Address at which programs in the node's own pods and containers can pull through the mirror."),
+        .registries(
+            "mirror.serviceRegistries", \.mirror.serviceRegistries,
+            "Registries that are served at that address, each as `HOST[:PORT]`.", allowsAll: false),
         .name("gate.agentUser", \.gate.agentUser, "chunkd", "User that chunkd runs as.")
             .inEnvironment(as: "agentUser"),
         .choice(

@@ -10,6 +10,8 @@ package enum EventLoops {
     package static let metrics = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     /// Plain HTTP on loopback costs a fraction of what peers cost.
     package static let mirror = MultiThreadedEventLoopGroup(numberOfThreads: min(16, (Processors.usable + 3) / 4))
+    /// The Hub service and the mirror service.
+    package static let pods = MultiThreadedEventLoopGroup(numberOfThreads: min(16, (Processors.usable + 1) / 2))
     /// Accepts peers' connections. A ping must not wait in the kernel's queue while many peers shake hands.
     package static let accepting = MultiThreadedEventLoopGroup(numberOfThreads: 1)
     /// Serves peers, at the usual priority: on a busy node, niced threads get so little time that peers turn to the

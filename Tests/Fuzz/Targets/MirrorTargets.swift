@@ -17,6 +17,12 @@ import OCISpec
     case .manifest(let reference), .blob(let reference): check(reference, registries)
     case nil: break
     }
+    if let request = PodRequest(
+        method: String(lines[0]), target: String(lines[1]), authorization: String(lines[2]), userAgent: nil,
+        registries: registries)
+    {
+        check(request.subject.reference, registries)
+    }
     let parsed = try? MirrorRequest(method: String(lines[0]), target: String(lines[1]), registries: registries)
     guard let request = parsed else { return }
     switch request.subject {

@@ -109,7 +109,7 @@ final class MirrorRig: Sendable {
         _ host: String, directory: String, quota: UInt64 = 1 << 30, usesNodeCredentials: Bool = false,
         credential: RegistryCredential? = nil, sharing: SharingPolicy = SharingPolicy(),
         peers: (files: IdentityFiles, domain: TrustDomain, port: UInt16, seed: UInt16)? = nil,
-        on node: PullRig? = nil, containerdBlobs: String? = nil,
+        on node: PullRig? = nil, containerdBlobs: String? = nil, servesPods: Bool = false,
         limit: @escaping @Sendable (Int) async throws -> Void = { _ in },
         configure: (inout RegistryConfiguration) -> Void = { _ in }
     ) async throws {
@@ -150,6 +150,10 @@ final class MirrorRig: Sendable {
         settings.registries = [host]
         settings.quotaBytes = quota
         settings.usesNodeCredentials = usesNodeCredentials
+        if servesPods {
+            settings.serviceListen = settings.listen
+            settings.serviceRegistries = [host]
+        }
         let engine: DownloadEngine = node?.puller.engine ?? DownloadEngine { false }
         try Directory.create(directory, mode: 0o700)
         endpoint = try MirrorEndpoint(

@@ -1,0 +1,58 @@
+import AgentTelemetry
+import Cluster
+import HTTPServing
+import ImageState
+import Images
+import Mirror
+import Settings
+import Synchronization
+
+/// The listener of a service for the node's own programs and pods: the Hub service, or the mirror service.
+final class LocalServer: Sendable {
+    static let policy: ResponderPolicy = .downloads(maxBodyBytes: 64 << 10)
+
+    let servedPort: ServedPort
+    private let listen: @Sendable (_ onShortage: @escaping @Sendable () -> Void) async throws -> HTTPServer
+    private let server: Mutex<HTTPServer?> = Mutex(nil)
+
+    /// The services that the settings turn on.
+    static func all(_ settings: AgentSettings, _ images: ImageService, _ mirror: PodMirror?) -> [LocalServer] {
+        var servers: [LocalServer] = []
+        if let address = settings.hub.listen {
+            servers.append(LocalServer(.hub, address, policy, images.dependencies, HubResponder(images).respond))
+        }
+        if let address = settings.mirror.serviceListen, let mirror {
+            let clients = LocalClients(disk: mirror.disk, followsRoutes: true)
+            servers.append(
+                LocalServer(.mirrorService, address, .mirror, images.dependencies) { call in
+                    await clients.admits(call.addresses) ? mirror.respond(to: call) : PodMirror.notLocal
+                })
+        }
+        return servers
+    }
+
+    private init(
+        _ name: PortName, _ address: AgentSettings.ListenAddress, _ policy: ResponderPolicy, _ node: ImageDependencies,
+        _ respond: @escaping HTTPServer.Respond
+    ) {
+        servedPort = ServedPort(name, address, node.metrics, node.logger)
+        listen = { onShortage in
+            try await HTTPServer.start(
+                host: address.host, port: address.port, group: EventLoops.pods, policy: policy,
+                onLoss: node.metrics.serving.losses(at: name), onShortage: onShortage, respond: respond)
+        }
+    }
+
+    func run(onShortage: @escaping @Sendable () -> Void) async {
+        await servedPort.open { [self] in
+            let server = try await listen(onShortage)
+            self.server.withLock { $0 = server }
+            return server.channel
+        }
+    }
+
+    func stop() async {
+        servedPort.close()
+        await server.withLock { $0.take() }?.stop()
+    }
+}
