@@ -82,6 +82,30 @@ def check_modes() -> None:
         expect(found == wanted and item["spec"]["template"]["spec"]["hostNetwork"], f"the mirror with {values} gives {found}")
 
 
+def check_mirror_service() -> None:
+    """Every agent serves its own node's pods, and only for named registries."""
+    named = "mirror.service=true,chunkd.mirror.serviceRegistries={docker.io}"
+    lazy = "containerd.defaultSnapshotter=true"
+    for mode in lazy, "mirrorOnly=true", lazy + ",mirror.nodes.label=os,mirror.nodes.values={a}":
+        objects = render(None, CHART, f"--set={named},{mode}")
+        service = objects["Service", "chunkd-mirror"]["spec"]
+        expect(service["internalTrafficPolicy"] == "Local" and service["publishNotReadyAddresses"], f"the Service is {service}")
+        for item in (item for (kind, name), item in objects.items() if kind == "DaemonSet" and name in ("chunkd", "chunkd-mirror")):
+            pod = item["spec"]["template"]
+            containers = {container["name"]: container for container in pod["spec"]["containers"]}
+            ports = {port["name"]: str(port["containerPort"]) for port in containers["agent"]["ports"]}
+            expect(service["selector"].items() <= pod["metadata"]["labels"].items(), f"with {mode}, the Service misses a pool")
+            expect(ports[service["ports"][0]["targetPort"]] == variables(item, "agent")["MIRROR_LISTEN_PORT"], f"the ports are {ports}")
+            expect("gate" not in containers or "HUB_NODE_IP" in variables(item, "gate"), "the node's pods are not listed")
+    expect(("Service", "chunkd-mirror") not in render(None, CHART, f"--set={lazy}"), "the Service exists by default")
+    for values, reason in {
+        f"{lazy},mirror.service=true": "needs the registries",
+        f"{lazy},mirror.service=true,chunkd.mirror.serviceRegistries=*": "mirror.serviceRegistries: expected a registry",
+        f"{named},csi.enabled=true": "needs the mirror",
+    }.items():
+        expect(reason in template(None, CHART, "--set", values).stderr, f"{values} is not refused with: {reason}")
+
+
 def check_notes() -> None:
     text = notes("--set=retain.size=1Gi,retain.nodes.label=pool")
     expect(text.startswith("chunkd ") and "not use chunkd" not in text, "the notes overlook the snapshotter")
@@ -174,6 +198,7 @@ def main() -> None:
     check_helm_test()
     check_platform_directories()
     check_modes()
+    check_mirror_service()
     check_notes()
     check_both_pools()
     check_label_without_values()

@@ -67,6 +67,9 @@ mirror:
   # -- Use the mirror even on nodes where any user may listen on that port, as on kind. Such a user can collect the
   # passwords of the registries in `chunkd.mirror.registries`, by default all.
   acceptOpenPort: false
+  # -- Create the node-local Service `chunkd-mirror`, through which programs in pods, such as CI jobs, pull from the
+  # registries in `chunkd.mirror.serviceRegistries`. See docs/use/mirror.md.
+  service: false
 
 retain:
   # -- Disk space, such as `50GiB` or `50Gi`, in which a node keeps its share of recently used images and models

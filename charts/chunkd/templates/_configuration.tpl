@@ -51,6 +51,14 @@
 {{- end -}}
 {{- end -}}
 {{- end -}}
+{{- if .Values.mirror.service -}}
+{{- if not (or $isDefault $installsMirror .Values.mirrorOnly) -}}
+{{- fail "mirror.service needs the mirror on all nodes: set containerd.defaultSnapshotter, mirrorOnly or chunkd.mirror.enabled" -}}
+{{- end -}}
+{{- if not (regexMatch "[^, ]" (dig "mirror" "serviceRegistries" "" .Values.chunkd | join ",")) -}}
+{{- fail "mirror.service needs the registries that pods may pull from, such as chunkd.mirror.serviceRegistries={docker.io,ghcr.io}" -}}
+{{- end -}}
+{{- end -}}
 {{- if and .Values.retain.size (not $peers) -}}
 {{- fail "retain.size needs peers: see certificates.mode" -}}
 {{- end -}}
@@ -119,7 +127,9 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- $_ := set $needed "gate" (dict "agentAwayDeadline" "10m") -}}
 {{- end -}}
 {{- if $mode.isDefault -}}
-{{- $_ := set $needed "mirror" (dict "enabled" true "registries" "*" "quota" "2GiB") -}}
+{{- $_ := set $needed "mirror" (dict "enabled" true "registries" "*") -}}
+{{- /* Only what pods pull stays in the mirror's cache for long. */ -}}
+{{- if not .Values.mirror.service }}{{ $_ := set $needed.mirror "quota" "2GiB" }}{{ end -}}
 {{- $_ := set $needed "hostsDir" "/etc/chunkd/node/certs.d" -}}
 {{- $_ := set $needed "credentials" (dict "fromPulls" "disk"
     "providerConfig" "/etc/chunkd/node/providers/config" "providerBinDir" "/etc/chunkd/node/providers/bin") -}}

@@ -73,6 +73,10 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- regexFind "[0-9]+$" (dig "hub" "listen" ":4715" .Values.chunkd) | required "hub.service needs a port in chunkd.hub.listen" -}}
 {{- end -}}
 
+{{- define "chunkd.mirrorServicePort" -}}
+{{- regexFind "[0-9]+$" (dig "mirror" "serviceListen" ":4716" .Values.chunkd) | required "mirror.service needs a port in chunkd.mirror.serviceListen" -}}
+{{- end -}}
+
 {{- define "chunkd.trustDomain" -}}
 {{- $cluster := .Values.chunkd.cluster | default dict -}}
 {{- $cluster.trustDomain | default "chunkd.local" -}}
@@ -174,7 +178,7 @@ env:
   {{- with .Values.chunkd.controlSocket }}
   - {name: CONTROL_SOCKET, value: {{ quote . }}}
   {{- end }}
-  {{- if .Values.hub.service }}
+  {{- if or .Values.hub.service .Values.mirror.service }}
   - {name: HUB_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
   {{- end }}
   - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}

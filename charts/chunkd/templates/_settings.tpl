@@ -107,6 +107,10 @@ other, nor what the chart adds for a pool. scripts/generate writes files/setting
 {{- if and (get $isOn "mirror.enabled") (not (regexMatch "[^, ]" (get .values "mirror.registries" | join ","))) -}}
 {{- print "mirror.registries: expected the registries to be mirrored, such as docker.io, because the mirror is enabled\n" -}}
 {{- end -}}
+{{- $servesPods := ne "off" (get .values "mirror.serviceListen" | default "off") -}}
+{{- if and $servesPods (not (and (get $isOn "mirror.enabled") (regexMatch "[^, ]" (get .values "mirror.serviceRegistries" | join ",")))) -}}
+{{- print "mirror.serviceListen: expected mirror.enabled, and the registries for pods in mirror.serviceRegistries\n" -}}
+{{- end -}}
 {{- end -}}
 
 {{/* The problems of an entry of `registries`. Argument: rules, host, and entry. */}}

@@ -176,6 +176,9 @@ spec:
             {{- if .Values.hub.service }}
             - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
             {{- end }}
+            {{- if .Values.mirror.service }}
+            - {name: MIRROR_LISTEN_PORT, value: {{ include "chunkd.mirrorServicePort" . | quote }}}
+            {{- end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- with and (not $isMirror) .Values.s3.secret }}
           # A missing Secret must not keep the agent from serving reads.
@@ -188,6 +191,9 @@ spec:
             - {name: metrics, containerPort: {{ include "chunkd.metricsPort" . }}}
             {{- if .Values.hub.service }}
             - {name: hub, containerPort: {{ include "chunkd.hubPort" . }}}
+            {{- end }}
+            {{- if .Values.mirror.service }}
+            - {name: mirror, containerPort: {{ include "chunkd.mirrorServicePort" . }}}
             {{- end }}
           startupProbe:
             httpGet: {path: /livez, port: metrics}

@@ -32,3 +32,20 @@ spec:
   ports:
     - {name: hub, port: 80, targetPort: hub}
 {{- end }}
+{{- if .Values.mirror.service }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ include "chunkd.fullname" . }}-mirror
+  namespace: {{ .Release.Namespace }}
+  labels: {{- include "chunkd.labels" . | nindent 4 }}
+spec:
+  # Requests carry passwords and have no TLS, so they never leave their node.
+  internalTrafficPolicy: Local
+  # An agent that is down then refuses connections, and clients use the registry at once. kube-proxy would drop them.
+  publishNotReadyAddresses: true
+  selector: {{- include "chunkd.selectorLabels" . | nindent 4 }}
+  ports:
+    - {name: mirror, port: 80, targetPort: mirror}
+{{- end }}
