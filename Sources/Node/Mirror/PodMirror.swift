@@ -79,6 +79,8 @@ package final class PodMirror: HTTPResponder {
             case .manifest(let reference): await manifest(reference, access, isHead: call.method == "HEAD")
             case .blob(let reference): await blob(reference, call, access)
             }
+        // Podman and skopeo retry a pull only after a reset. Clients that send `ns` resume only after an orderly close.
+        answer.resetsIfCut = !call.target.contains("?")
         // The client would answer a challenge with the same login again.
         if answer.status == 401, authorization != nil {
             answer = MirrorService.error(404, "NAME_UNKNOWN", "the user name must be REGISTRY/USER for this registry")

@@ -1,3 +1,4 @@
+import Glibc
 import NIOCore
 import NIOHTTP1
 
@@ -18,6 +19,7 @@ final class ResponderHandler: ChannelInboundHandler {
     private var head: HTTPRequestHead?
     private var work: Task<Void, Never>?
     private var number: UInt64 = 0
+    private var resetsOnClose = false
 
     init(_ policy: ResponderPolicy, _ dispatcher: any RequestDispatcher) {
         self.policy = policy
@@ -133,8 +135,16 @@ final class ResponderHandler: ChannelInboundHandler {
         switch answer.body {
         case .bytes(let bytes): if !bytes.isEmpty { queue(context.channel.allocator.buffer(bytes: bytes), request) }
         case .shared(let buffer): queue(buffer, request)
-        case .stream(_, let length): if length == nil { context.flush() }
+        case .stream(_, let length):
+            setResetsOnClose(answer.resetsIfCut)
+            if length == nil { context.flush() }
         }
+    }
+
+    /// A reset discards unsent bytes, so this is turned off before a complete response can be closed.
+    private func setResetsOnClose(_ resets: Bool) {
+        guard exchange(&resetsOnClose, with: resets) != resets else { return }
+        _ = (context?.channel as? any SocketOptionProvider)?.setSoLinger(linger(l_onoff: resets ? 1 : 0, l_linger: 0))
     }
 
     private func queue(_ buffer: ByteBuffer, _ request: UInt64) {
@@ -150,6 +160,7 @@ final class ResponderHandler: ChannelInboundHandler {
         guard request == number, let context else { return }
         work = nil
         guard isWhole else { return context.close(promise: nil) }
+        setResetsOnClose(false)
         let promise = context.eventLoop.makePromise(of: Void.self)
         if isLast {
             let channel = context.channel

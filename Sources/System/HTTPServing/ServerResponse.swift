@@ -61,6 +61,8 @@ package struct ServerResponse: Sendable {
     package var body: Body
     /// Whether the connection is closed after this response.
     package var closesConnection: Bool = false
+    /// Whether a streamed body that ends early ends with a TCP reset, also if this process is killed.
+    package var resetsIfCut: Bool = false
 
     package init(_ status: Int, headers: [(name: String, value: String)] = [], body: Body = .bytes([])) {
         self.status = status
