@@ -36,8 +36,9 @@ def shell_layer() -> Layer:
 
 
 class Docker:
-    def __init__(self, containerd: cri.Client, plugins: list[str], launcher: Sequence[str] = (), registries: Sequence[str] = ()) -> None:
-        """`launcher` precedes dockerd's command line. `registries` have no TLS, and are not on loopback."""
+    def __init__(self, containerd: cri.Client, plugins: list[str], launcher: Sequence[str] = (), registries: Sequence[str] = (),
+                 options: Sequence[str] = (), overrides: dict[str, object] | None = None) -> None:
+        """`launcher` precedes dockerd's command line, and `options` end it. `registries` have no TLS, and are not on loopback."""
         self.directory = Path(tempfile.mkdtemp(prefix="docker-", dir=containerd.directory.parent))
         self.cgroup, self.sockets = f"chunkd-{self.directory.name}", Path(tempfile.mkdtemp(prefix="d", dir="/run"))
         settings = {"features": {"containerd-snapshotter": True}, "storage-driver": containerd.snapshotter,
@@ -45,12 +46,12 @@ class Docker:
                     "userland-proxy": False, "data-root": f"{self.directory}/data", "exec-root": str(self.sockets),
                     "pidfile": f"{self.sockets}/pid", "containerd": str(containerd.socket), "cgroup-parent": f"/{self.cgroup}",
                     "insecure-registries": list(registries)}
-        (self.directory / "daemon.json").write_text(json.dumps(settings))
+        (self.directory / "daemon.json").write_text(json.dumps(settings | (overrides or {})))
         (self.directory / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": [f"{programs()}/usr/libexec/docker/cli-plugins"]}))
         self.prefix = ["env", f"PATH={os.environ['PATH']}:{programs()}/usr/bin:{programs()}/usr/sbin", f"DOCKER_CONFIG={self.directory}"]
         self.host = f"unix://{self.sockets}/sock"
-        self.process = rig.Process([*launcher, *self.prefix, "dockerd", "--config-file", self.directory / "daemon.json", "-H", self.host],
-                                   self.directory / "docker.log")
+        self.process = rig.Process([*launcher, *self.prefix, "dockerd", "--config-file", self.directory / "daemon.json", "-H", self.host,
+                                    *options], self.directory / "docker.log")
 
     def __enter__(self) -> "Docker":
         cri.Client.retry(lambda: self("version"))

@@ -1,0 +1,49 @@
+"""What CI jobs that pull through the mirror service cost their registries."""
+
+import concurrent.futures
+import os
+import shutil
+
+import harness
+import rig
+from rig import mirror_service
+from rig.fleet import Fleet
+from rig.memory_registry import LOGIN, Layer, MemoryRegistry
+
+JOBS = 24
+
+
+def test_jobs_with_empty_stores(pytestconfig):
+    """They begin together, on two mirror-only nodes and one with the snapshotter. Each copies a public and a private image."""
+    with (harness.container_disk(pytestconfig, 4) as disk, MemoryRegistry() as public, MemoryRegistry() as private,
+          Fleet(disk / "fleet", [public, private]) as fleet):
+        images = {registry: registry.push(name, [Layer.of_files({"data": os.urandom(size << 20)}) for size in (9, 2)])
+                  for registry, name in ((public, "builder:1"), (private, "private/base:1"))}
+        services = []
+        for is_mirror_only in (True, True, False):
+            services.append(f"127.0.0.1:{rig.free_port()}")
+            fleet.mirror_settings = {"serviceListen": services[-1], "serviceRegistries": [public.host, private.host]}
+            node = fleet.add(mirror_only=is_mirror_only)
+        node.settings["mirror"] |= fleet.mirror_settings
+        fleet.restart(node)
+        # One login for the service, as BuildKit has it.
+        login = f"{private.host.replace(':', '_')}/{LOGIN['username']}:{LOGIN['password']}"
+
+        def job(number):
+            for image in images.values():
+                target = disk / f"job-{number}"
+                mirror_service.copy(mirror_service.through(services[number % 3], image), target, "--src-creds", login)
+                assert mirror_service.has_layers(target, image), f"job {number} has wrong layers of {image.reference}"
+                shutil.rmtree(target)
+
+        for registry in images:
+            registry.sent.clear()
+        with concurrent.futures.ThreadPoolExecutor(JOBS) as pool:
+            list(pool.map(job, range(JOBS)))
+        for registry, image in images.items():
+            copies = registry.sent.total() / sum(len(layer.blob) for layer in image.layers)
+            print(f"{image.repository}: {copies:.3f} copies")
+            assert copies <= 1.1, f"{image.repository}: {copies} copies: {registry.sent}"
+        for node in fleet.nodes:
+            pulls = [pull["reference"] for pull in node.request("/v1/stat").get("recentPulls") or []]
+            assert not any(image.repository in name for name in pulls for image in images.values()), f"{node.name} has pulled {pulls}"
