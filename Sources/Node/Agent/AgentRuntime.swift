@@ -78,8 +78,7 @@ package final class AgentRuntime: Sendable {
     private let containerdBlobs: ContainerdBlobs?
     /// Nil when no metrics are served.
     private let metricsEndpoint: MetricsEndpoint?
-    /// Nil unless the Hub's clients are served.
-    private let hubServer: HubServer?
+    private let localServers: [LocalServer]
     private let preheater: Preheater
     private let ports: PortRetainer
     private let services: ClusterServices
@@ -187,9 +186,10 @@ package final class AgentRuntime: Sendable {
                 }))
         preheater = Preheater(images, settings, ledgerPath: directory + "/preheat.json")
         metricsEndpoint = settings.metricsAddress.map { MetricsEndpoint($0, metrics: metrics, logger: logger) }
-        hubServer = settings.hub.listen.map { [images] in HubServer($0, images) }
+        localServers = LocalServer.all(settings, images, mirror?.pods)
         ports = PortRetainer(
-            [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort, hubServer?.servedPort].compactMap { $0 },
+            [metricsEndpoint?.servedPort, cluster?.port, mirror?.servedPort].compactMap { $0 }
+                + localServers.map(\.servedPort),
             gate: gate, logger: logger)
         scrubber =
             settings.scrub.enabled
@@ -265,7 +265,7 @@ package final class AgentRuntime: Sendable {
         if let ingest: String = PodEnvironment().containerdIngest {
             try ContainerdIngest.follow(ingest, for: service.bypassedPulls)
         }
-        await hubServer?.run(onShortage: onShortage)
+        for server in localServers { await server.run(onShortage: onShortage) }
         try gate.start()
         logger.info(
             "serving",
@@ -376,7 +376,7 @@ package final class AgentRuntime: Sendable {
 
     private func end() async {
         await metricsEndpoint?.stop()
-        await hubServer?.stop()
+        for server in localServers { await server.stop() }
         await mirror?.stop()
         indexOffers?.stop()
         await indexerHTTP?.stop()

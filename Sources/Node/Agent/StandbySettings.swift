@@ -98,6 +98,7 @@ struct StandbySettings: Codable, Equatable {
         settings.cluster.certFile = ""
         (settings.issuer.address, settings.indexer.address) = (nil, nil)
         (settings.metricsAddress, settings.hub.listen) = (nil, nil)
+        settings.mirror.serviceListen = nil
         return settings
     }
 }

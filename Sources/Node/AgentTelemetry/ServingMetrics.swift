@@ -4,6 +4,7 @@ import Telemetry
 /// A port that chunkd listens on. The raw value is a metric label.
 package enum PortName: String, CaseIterable, Sendable {
     case metrics, peers, mirror, hub
+    case mirrorService = "mirror_service"
 
     package var setting: String {
         switch self {
@@ -11,6 +12,7 @@ package enum PortName: String, CaseIterable, Sendable {
         case .peers: "cluster.listen"
         case .mirror: "mirror.listen"
         case .hub: "hub.listen"
+        case .mirrorService: "mirror.serviceListen"
         }
     }
 }

@@ -41,6 +41,7 @@ struct AgentStart {
         added["CHUNKD_CLUSTER_ADVERTISE"] = pod["ADVERTISE_PORT"].map { socketAddress(own, $0) }
         added["CHUNKD_METRICS_ADDRESS"] = pod["METRICS_PORT"].map { socketAddress(wildcard, $0) }
         added["CHUNKD_HUB_LISTEN"] = pod["HUB_LISTEN_PORT"].map { socketAddress(wildcard, $0) }
+        added["CHUNKD_MIRROR_SERVICE_LISTEN"] = pod["MIRROR_LISTEN_PORT"].map { socketAddress(wildcard, $0) }
         added["CHUNKD_CLUSTER_ZONE"] = pod.zone
         added["CHUNKD_SNAPSHOTTER_UNPACKED"] = unpacked()
         // A holder needs a gate, and agent.extraEnv applies to all pools.

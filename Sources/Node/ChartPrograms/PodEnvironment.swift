@@ -120,9 +120,9 @@ package struct PodEnvironment: Sendable {
         return InstallerStatus(text(of: Self.sharedDirectory + "/outcome"))
     }
 
-    /// The addresses of the node and of its pods, as the container `gate` lists them. Nil outside the chart's pod.
+    /// The addresses of the node and of its pods, as the container `gate` lists them. Nil without that container.
     package var localAddresses: [Substring]? {
-        guard self["HUB_LISTEN_PORT"] != nil else { return nil }
+        guard self["HUB_LISTEN_PORT"] ?? self["MIRROR_LISTEN_PORT"] != nil, mirrorSocket == nil else { return nil }
         return text(of: Self.sharedDirectory + "/addresses")?.split(separator: "\n") ?? []
     }
 

@@ -91,7 +91,7 @@ extension MirrorService: LocalBlobs {
     }
 
     func share(_ blob: Descriptor, key: LayerKey) {
-        if let parts = StoredParts(blob, key: key, in: dependencies.cache) {
+        if let parts = StoredParts(blob, key: key, in: sharedStore) {
             dependencies.cluster?.partTable.add(parts)
         }
     }
@@ -101,7 +101,7 @@ extension MirrorService: LocalBlobs {
         guard image.sharing?.isPublic == true else { return }
         for blob in image.blobs {
             let key: LayerKey = image.secret.key(of: blob.digest)
-            dependencies.cluster?.partTable.remove(.layers(key.name, key: key.key), of: dependencies.cache)
+            dependencies.cluster?.partTable.remove(.layers(key.name, key: key.key), of: sharedStore)
         }
     }
 

@@ -34,6 +34,8 @@ final class MirrorService: HTTPResponder {
         let mirrorMetrics: MirrorMetrics
         let logger: Logger
         var outages: MirrorOutages?
+        /// Whether the clients are programs in pods, and not containerd. See `PodMirror`.
+        var isForPods = false
     }
 
     let dependencies: Dependencies
@@ -54,16 +56,17 @@ final class MirrorService: HTTPResponder {
     let lastRequest: Mutex<ContinuousClock.Instant?> = Mutex(nil)
     let isStopped = Atomic(false)
     let clientSpace: ClientSpace
+    /// The owner of the blobs that this service shares with peers.
+    let sharedStore: any StoredParts.Store
     /// Pieces in flight beyond the first of each blob: 64 MiB of memory.
     let extraPieces = SharedAllowance(16)
     private let start = ContinuousClock.now
 
     init(_ dependencies: Dependencies) {
         self.dependencies = dependencies
-        downloads = MirrorDownloads { [engine = dependencies.engine] in
-            engine.mirrorSlot(for: $0.blob, of: $0.repository)
-        }
-        clientSpace = ClientSpace(spools: dependencies.spools, cache: dependencies.cache)
+        downloads = MirrorDownloads(dependencies)
+        clientSpace = ClientSpace(dependencies)
+        sharedStore = dependencies.isForPods ? BlobCacheAlias(dependencies.cache) : dependencies.cache
         dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
     }
 
@@ -188,7 +191,7 @@ final class MirrorService: HTTPResponder {
 
     // MARK: - Blobs
 
-    private func blob(
+    func blob(
         _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: ServerRequest, isHead: Bool
     ) async -> ServerResponse {
         var image: MirrorImageTable.Image? = imageTable.withLock {
@@ -257,6 +260,10 @@ final class MirrorService: HTTPResponder {
     /// Whether a login that has shown only a manifest asks for a cached blob. A download uses the caller's own credentials.
     private func needsGrant(for digest: Digest, of image: MirrorImageTable.Image, _ access: MirrorAccess) async -> Bool
     {
+        // A pod could also get the blob from peers, or from another pod's download.
+        if dependencies.isForPods {
+            return !imageTable.withLock { $0.areBlobsGranted(access, image.repository, now: now) }
+        }
         guard access.credential != nil, dependencies.cache.has(digest),
             !imageTable.withLock({ $0.areBlobsGranted(access, image.repository, now: now) })
         else { return false }
@@ -294,9 +301,9 @@ final class MirrorService: HTTPResponder {
 
     private func source(_ stored: StoredBlob) -> MirrorBytes.Source {
         let opened = Monitor<File?>(nil)
-        return { [cache = dependencies.cache] range, _ in
+        return { [cache = dependencies.cache, disk = dependencies.disk] range, _ in
             let number = Int(range.lowerBound / LayerPieces.size)
-            guard let file = await stored.file(withPiece: number, opened: opened.withLock { $0 }) else {
+            guard let file = await stored.file(withPiece: number, opened: opened.withLock { $0 }, on: disk) else {
                 throw MirrorDownloads.Failure.disk
             }
             opened.withLock { $0 = file }

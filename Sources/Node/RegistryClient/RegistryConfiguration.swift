@@ -36,6 +36,8 @@ package struct RegistryConfiguration: Sendable {
     /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls or of
     /// plugins.
     package var servesOthers: Bool = false
+    /// False if pulls ask only the registry itself.
+    package var usesMirrors: Bool = true
     /// Whether that process has sent the hosts key, and so has the headers and client certificates of `routes` itself.
     var hasHostsKey: Bool = false
 

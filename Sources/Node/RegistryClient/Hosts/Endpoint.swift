@@ -88,6 +88,10 @@ extension RegistryConfiguration {
     /// The endpoints for pulls, in order: the mirrors, then the registry. chunkd's own `mirrors` replace those of
     /// `hostsDir`. Never empty.
     func pullEndpoints(of registry: String) throws(RegistryError) -> [Endpoint] {
+        guard usesMirrors else {
+            let own = try origin(of: registry)
+            return [try routedEndpoints(of: registry, for: "resolve")?.first { !$0.isMirror } ?? own]
+        }
         var out: [Endpoint] = []
         for mirror in entry(registry)?.mirrors ?? [] { out.append(try self.mirror(mirror, of: registry)) }
         guard let routed = try routedEndpoints(of: registry, for: "pull") else {
