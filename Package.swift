@@ -225,9 +225,10 @@ let package = Package(
         ours(
             "Cluster",
             [
-                "AgentTelemetry", "CLinux", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI", "FetchScheduling",
-                "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem", "OCISpec",
-                "PeerNetwork", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging, nioCore, nioPosix,
+                "AgentTelemetry", "CLinux", "COpenSSL", "Catalogue", "ChunkCore", "Concurrency", "ControlAPI",
+                "FetchScheduling", "Fetching", "Gossip", "HTTPServing", "HTTPTransfer", "Integrity", "LinuxSystem",
+                "OCISpec", "PeerNetwork", "RegistryClient", "Settings", "Telemetry", "Zstandard", logging, nioCore,
+                nioPosix,
             ]),
         ours(
             "LazyIndex",

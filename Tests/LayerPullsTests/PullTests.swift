@@ -187,7 +187,7 @@ import Testing
         try await cluster.with(1, try RegistryFixture.start()) { nodes in
             let path: String = nodes[0].directory + "/manifests"
             let name: String = SHA256.hash([1]).hex
-            let manifests = try PublicManifests(nodes[0].cluster, directory: path, policy: SharingPolicy())
+            let manifests = try RecordStore(nodes[0].cluster, directory: path)
             try #require(mknod(path + "/" + name, S_IFSOCK | 0o600, 0) == 0)
             #expect(throws: SystemError.self) { try manifests.restore(name) }
             #expect(try Directory.names(path) == [name])
@@ -198,9 +198,9 @@ import Testing
     @Test func aPublicManifestOfVersion1IsDeleted() async throws {
         try await cluster.with(1, try RegistryFixture.start()) { nodes in
             let path: String = nodes[0].directory + "/manifests"
-            let manifests = try PublicManifests(nodes[0].cluster, directory: path, policy: SharingPolicy())
+            let manifests = try RecordStore(nodes[0].cluster, directory: path)
             let reference = "r.example/app@\(SHA256.hash([1]))"
-            let record = ManifestRecord(time: UInt64(WallClock.seconds), reference: reference, body: [1])
+            let record = ManifestRecord(time: UInt64(WallClock.seconds), subject: reference, body: [1])
             let names = [1, 2].map { SHA256.hash(Array("chunkd public manifest \($0)\0\(reference)".utf8)).hex }
             for name in names {
                 try Directory.replaceFile(nodes[0].directory + "/record", record.encoded)

@@ -27,8 +27,8 @@ struct RegistryAccess {
             blobs = LayerAccess.claims(of: manifest).map(\.layer).filter { !usable.contains($0.diffID) }.map(
                 \.descriptor)
         }
-        _ = try await blobs.filter { !shown.contains($0.digest) }.concurrentMap(width: Self.grantsAtOnce) {
-            [prover] blob in
+        blobs.removeAll { shown.contains($0.digest) || sampling.recordedKey(of: $0.digest) != nil }
+        _ = try await blobs.concurrentMap(width: Self.grantsAtOnce) { [prover] blob in
             try await prover.prove(.grant(blob, to: sampling.reader.client), at: manifest.request.reference)
             sampling.granted.withLock { _ = $0.insert(blob.digest) }
         }
@@ -41,6 +41,7 @@ struct RegistryAccess {
         guard let sampling: Sampling = manifest.sampling, let layer = await largestIncompleteLayer(of: manifest) else {
             return
         }
+        if sampling.recordedKey(of: layer.digest) != nil { return }
         if case .pull(isKept: true) = sampling.reader.role, await sampling.samples[layer.digest] != nil { return }
         do { try await prover.prove(.grant(layer, to: registry), at: image) } catch let error as RegistryError
             where error.isOutage && !registry.hasMirrors(image.registry)

@@ -1,8 +1,12 @@
 import ChartPrograms
 import Cluster
+import Concurrency
 import ControlAPI
 import FetchScheduling
 import Fetching
+import Glibc
+import ImageState
+import Images
 import LinuxSystem
 import PeerNetwork
 import Settings
@@ -26,6 +30,18 @@ extension AgentRuntime {
             throw AgentError(.cluster, "no address found that peers could reach: set cluster.advertise")
         }
         return address
+    }
+
+    /// The chart keeps `cluster.tagFallback` in a file that the kubelet updates, so that setting it during an outage replaces
+    /// no pod.
+    func followTagFallback(orElse configured: Duration) async {
+        guard let records = images.dependencies.records, let path = Environment.all["TAG_FALLBACK_FILE"] else { return }
+        let text = await disk.run {
+            tolerating("cannot read cluster.tagFallback", mayBeMissing: true) {
+                String(decoding: try File(path: path, flags: O_RDONLY).contents(limit: 256), as: UTF8.self)
+            }
+        }
+        records.fallback = text.flatMap(SettingUnits.duration) ?? configured
     }
 
     /// The listening address of an issuer or indexer. They advertise nothing, but are reached as a node would be.

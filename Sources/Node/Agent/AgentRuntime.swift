@@ -126,8 +126,8 @@ package final class AgentRuntime: Sendable {
         let sharing = SharingPolicy(
             publicImages: settings.cluster.publicImages, keyedImages: settings.cluster.keyedImages,
             unshared: settings.cluster.unsharedImages)
-        let publicManifests: PublicManifests? = try cluster.map {
-            try PublicManifests($0, directory: directory + "/manifests", policy: sharing)
+        let records: RegistryRecords? = try cluster.map {
+            try RegistryRecords($0, directory: directory + "/manifests", policy: sharing)
         }
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)
@@ -151,7 +151,7 @@ package final class AgentRuntime: Sendable {
             logger: logger)
         let dependencies = ImageDependencies(
             registry: registry, gate: gate, fetchQueue: fetchQueue, catalogue: catalogue, content: content, disk: disk,
-            metrics: metrics, logger: logger, cluster: cluster, publicManifests: publicManifests)
+            metrics: metrics, logger: logger, cluster: cluster, records: records)
         if let cluster { registry.shareSmallFiles(with: SmallFileExchange(cluster.metadata, node: dependencies)) }
         indexOffers = indexer.map { IndexOffers(indexer: $0, spools: spools, puller: puller, node: dependencies) }
         let indexes: IndexSources = IndexSources(
@@ -163,8 +163,10 @@ package final class AgentRuntime: Sendable {
                 registry: MirrorReach.registry(configuration),
                 cluster: cluster,
                 sharing: sharing, metrics: metrics, mirrorMetrics: mirrorMetrics, logger: logger,
-                outages: publicManifests.map {
-                    MirrorOutages(manifests: $0) { await indexes.config(ofManifest: $0, in: $1) }
+                outages: records.map {
+                    MirrorOutages(records: $0, seesTags: settings.snapshotter.enabled) {
+                        await indexes.config(ofManifest: $0, in: $1)
+                    }
                 },
                 containerdBlobs: pod.containerdBlobs,
                 limit: { [fetchQueue] in try await fetchQueue.pay($0) })
@@ -179,7 +181,8 @@ package final class AgentRuntime: Sendable {
                 notify: { [registry, pulls = images.pulls] pull in
                     if let credential = pull.credential { registry.noteAccepted(credential, for: pull.image) }
                     await pulls.noteMirrored(
-                        pull.image, document: pull.document, by: pull.client, hasCredential: pull.credential != nil)
+                        pull.image, document: pull.document, by: pull.client, hasCredential: pull.credential != nil,
+                        keys: pull.keys)
                 },
                 onConfigRequest: { [containers = images.containers] in
                     await containers.anticipatePull(of: $0, manifest: $1)
@@ -248,6 +251,7 @@ package final class AgentRuntime: Sendable {
     private func serve() async throws {
         await Migrations.importOrigins(in: images.dependencies.catalogue)
         await preheater.restore()
+        await followTagFallback(orElse: settings.cluster.tagFallback)
         await images.restoreShare(settings)
         await images.evictor.kept.restore(from: settings.stateDirectory)
         let onShortage: @Sendable () -> Void = { [weak self] in self?.noteShortage() }
@@ -321,6 +325,7 @@ package final class AgentRuntime: Sendable {
         let settings = configuration.settings
         registry.reconfigure(configuration.registry)
         mirror?.reconfigure(MirrorReach.registry(configuration))
+        images.dependencies.records?.fallback = settings.cluster.tagFallback
         fetchQueue.post(
             .hydrationRate(settings.hydrate.rateBytesPerSecond, usesIdleDisk: settings.hydrate.isRateAutomatic))
         await images.take(settings)
@@ -353,6 +358,7 @@ package final class AgentRuntime: Sendable {
         while !Task.isCancelled {
             try? await Task.sleep(for: Self.maintenanceInterval)
             await ports.update()
+            await followTagFallback(orElse: settings.cluster.tagFallback)
             containerdBlobs?.maintain()
             await images.maintain()
             await forgetUnneededCredentials()

@@ -28,7 +28,7 @@ package final class ImageDependencies: Sendable {
     /// Nil without peers.
     package let cluster: ClusterNode?
     /// Nil without peers.
-    package let publicManifests: PublicManifests?
+    package let records: RegistryRecords?
     package let reports = PullReports()
     package let keyMemory = Monitor(ImageKeys.Memory())
 
@@ -37,9 +37,9 @@ package final class ImageDependencies: Sendable {
     package init(
         registry: RegistryClient, gate: GateClient, fetchQueue: FetchEventQueue, catalogue: Catalogue,
         content: ContentStore, disk: WorkQueue, metrics: AgentMetrics, logger: Logger, cluster: ClusterNode?,
-        publicManifests: PublicManifests? = nil
+        records: RegistryRecords? = nil
     ) {
-        self.publicManifests = publicManifests
+        self.records = records
         (self.registry, self.gate, self.fetchQueue, self.catalogue) = (registry, gate, fetchQueue, catalogue)
         (self.content, self.disk, self.metrics, self.logger, self.cluster) = (content, disk, metrics, logger, cluster)
     }

@@ -20,10 +20,15 @@ extension MirrorService: LocalBlobs {
     /// has no sample.
     func name(of request: BlobRequest) async -> (key: LayerKey, ignoresRanges: Bool)? {
         guard let image = request.image, let sharing = image.sharing else { return nil }
+        if let key = recordedImage(with: request.blob.digest, at: request.reference, request.access)?
+            .key(of: request.blob.digest, isByLayer: dependencies.sharing.sharesLayers(of: request.reference.name))
+        {
+            return (key, false)
+        }
         var sampled: (key: LayerKey?, ignoresRanges: Bool)?
         if dependencies.spools.keepsPieces, image.largeLayers.contains(where: { $0.digest == request.blob.digest }) {
             sampled = try? await withTimeout(Self.timeout) {
-                try await self.sampledKey(of: request.blob, in: image, request.access.client)
+                try await self.sampledKey(of: request.blob, in: image, request.access)
             }
         }
         let key: LayerKey? = sampled?.key ?? (sharing.isPublic ? image.secret.key(of: request.blob.digest) : nil)
@@ -32,9 +37,10 @@ extension MirrorService: LocalBlobs {
 
     /// The key that all images with this layer have, or else that of a private image's blob. Throws if the repository does
     /// not serve the layer to this client.
-    private func sampledKey(of blob: Descriptor, in image: MirrorImageTable.Image, _ client: RegistryClient)
+    private func sampledKey(of blob: Descriptor, in image: MirrorImageTable.Image, _ access: MirrorAccess)
         async throws -> (key: LayerKey?, ignoresRanges: Bool)
     {
+        let client = access.client
         let mayHaveKey: Bool = dependencies.sharing.sharesLayers(of: image.repository.name)
         var config: [UInt8]? = mayHaveKey ? await dependencies.disk.run { self.cachedConfig(of: image) } : nil
         if mayHaveKey, config == nil {
@@ -44,24 +50,29 @@ extension MirrorService: LocalBlobs {
         let isPublic: Bool = image.sharing?.isPublic == true
         if layer == nil, isPublic, blob.size <= LayerPieces.size { return (nil, false) }
         let listed: Descriptor = image.layers.first { $0.digest == blob.digest } ?? blob
-        // Without ranges, the sample would cost each node the whole layer.
+        guard let bytes = try await Self.sample(of: listed, in: image.repository, client) else { return (nil, true) }
+        await privateRecorder(access, image.repository)?.note(blob.digest, .sample(bytes))
+        guard let layer else { return (isPublic ? nil : image.secret.key(of: blob.digest, sample: bytes), false) }
+        return (LayerKey(host: image.repository.registry, layer, sample: bytes), false)
+    }
+
+    /// Nil if the registry ignores ranges, where the sample would cost each node the whole layer.
+    static func sample(of blob: Descriptor, in repository: Reference, _ client: RegistryClient) async throws -> [UInt8]?
+    {
         let sample = Monitor<[UInt8]>([])
-        let ignoresRanges: Bool = try await client.blobRange(
-            blob.digest, of: image.repository, range: LayerKey.sampleRange(of: listed), totalSize: blob.size,
-            needsRange: true
+        let result = try await client.blobRange(
+            blob.digest, of: repository, range: LayerKey.sampleRange(of: blob), totalSize: blob.size, needsRange: true
         ) { bytes in
             sample.withLock { $0.append(contentsOf: bytes) }
             return .continue
-        }.isRangeIgnored
-        guard !ignoresRanges else { return (nil, true) }
-        let bytes: [UInt8] = sample.withLock { $0 }
-        guard let layer else { return (isPublic ? nil : image.secret.key(of: blob.digest, sample: bytes), false) }
-        return (LayerKey(host: image.repository.registry, layer, sample: bytes), false)
+        }
+        return result.isRangeIgnored ? nil : sample.withLock { $0 }
     }
 
     // MARK: - Cached blobs
 
     /// Announces an image's cached blobs under their keys. Those of a public image also have one that takes no sample.
+    /// Only a pull during an outage asks for a private image's small layers.
     func shareBlobs(of manifest: Digest) async {
         guard dependencies.cluster != nil, let image = imageTable.withLock({ $0[manifest] }),
             let sharing = image.sharing
@@ -77,14 +88,15 @@ extension MirrorService: LocalBlobs {
         for blob in own {
             if sharing.isPublic {
                 share(blob, key: image.secret.key(of: blob.digest))
-            } else if image.largeLayers.contains(blob),
+            } else if image.layers.contains(blob),
                 !hasLayerKeys || !layers.contains(where: { $0.descriptor == blob }),
                 let sample = await cachedSample(LayerKey.sampleRange(of: blob), of: blob)
             {
                 share(blob, key: image.secret.key(of: blob.digest, sample: sample))
             }
         }
-        for layer in layers where layer.descriptor.size > BlobCache.smallSize && own.contains(layer.descriptor) {
+        for layer in layers where own.contains(layer.descriptor) {
+            guard layer.descriptor.size > BlobCache.smallSize || !sharing.isPublic else { continue }
             guard let sample = await sample(of: layer.descriptor, for: image.repository) else { continue }
             share(layer.descriptor, key: LayerKey(host: image.repository.registry, layer, sample: sample))
         }
@@ -106,7 +118,7 @@ extension MirrorService: LocalBlobs {
     }
 
     /// It blocks.
-    private func cachedConfig(of image: MirrorImageTable.Image) -> [UInt8]? {
+    func cachedConfig(of image: MirrorImageTable.Image) -> [UInt8]? {
         let config: Descriptor = image.blobs[0]
         guard config.size <= OCILimits.maxConfigSize else { return nil }
         return cachedBytes(0..<config.size, of: config).flatMap { SHA256.hash($0) == config.digest ? $0 : nil }
@@ -140,7 +152,7 @@ extension MirrorService: LocalBlobs {
         return await cachedSample(LayerKey.sampleRange(ofSize: blob.size), of: blob)
     }
 
-    private func cachedSample(_ range: Range<UInt64>, of blob: Descriptor) async -> [UInt8]? {
+    func cachedSample(_ range: Range<UInt64>, of blob: Descriptor) async -> [UInt8]? {
         let sample: [UInt8]? = await dependencies.disk.run { self.cachedBytes(range, of: blob) }
         // Pages that a power cut has lost read as zeros, and anyone could guess such a sample.
         guard let sample, sample.count(where: { $0 == 0 }) >= sample.count / 2 else { return sample }
@@ -175,7 +187,7 @@ extension MirrorImageTable.Image {
     fileprivate var largeLayers: [Descriptor] { layers.filter { $0.size > BlobCache.smallSize } }
 
     /// Empty unless this is a container image.
-    fileprivate func tarLayers(_ config: [UInt8]?) -> [OCIImage.Layer] {
+    func tarLayers(_ config: [UInt8]?) -> [OCIImage.Layer] {
         config.flatMap { try? OCIImage(manifest: Manifest(config: blobs[0], layers: layers), config: $0) }?.layers ?? []
     }
 }

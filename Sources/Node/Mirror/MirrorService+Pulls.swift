@@ -19,6 +19,7 @@ package struct MirrorPull: Sendable {
     package let credential: RegistryCredential?
     /// Has only the pull's credentials.
     package let client: RegistryClient
+    package let keys: PullKeys
 }
 
 /// The agent's part in the pulls that pass through the mirror.
@@ -44,38 +45,29 @@ extension MirrorService {
         let image: Reference
     }
 
-    /// Limit of the wait for a tag that containerd resolves again anyway.
-    private static let tagTimeout: Duration = .seconds(10)
+    /// Limit of the wait for a tag that containerd resolves again anyway, or for an answer that a record may replace.
+    private static let promptTime: Duration = .seconds(10)
 
     /// Asks with HEAD, as containerd would, since Docker Hub counts other requests against its limit.
     func tag(_ tag: Reference, _ access: MirrorAccess, isHead: Bool) async -> ServerResponse {
-        let isResolver: Bool = dependencies.outages?.manifests.resolvesTags == true
+        let isResolver = dependencies.outages?.isEnabled == true
         let found: Descriptor
-        do throws(RegistryError) { found = try await resolve(tag, access, isPatient: isResolver) } catch {
-            // Anonymous clients may be the only ones that get this status.
-            let isAnswered: Bool = error.code == .rateLimited || isResolver && error.code != .unreachable
-            if error.isOutage, isAnswered, let answer = askForCredentials(access) { return answer }
-            if let answer = await fallbackAnswer(for: tag, access, after: error) { return answer }
-            return await retryIfSkipped(error) { await self.tag(tag, access, isHead: isHead) }
+        do throws(RegistryError) {
+            found = try await Self.promptly(tag, retries: isResolver) { try await access.client.resolve(tag) }
+        } catch {
+            return await recover(from: error, tag, access, isHead: isHead) {
+                await self.tag(tag, access, isHead: isHead)
+            }
                 ?? refuse(tag: tag, error, access)
         }
         let image: Reference = tag.byDigest(found.digest)
         let consent: Consent = await consent(to: image, access)
         if consent != .given, let answer = askForCredentials(access) { return answer }
         if !isResolver { await beginManifest(of: image, found.digest, access) }
+        if consent == .given { await noteAccepted(tag, as: RecordedImage(found), access) }
         await notePull(of: image, nil, access, consent)
         guard isResolver else { return leaveTag() }
-        if consent == .given, await access.isAnonymous(at: image) {
-            await dependencies.outages?.manifests.note(tag: tag, is: found.digest)
-        }
-        guard isHead else { return await manifest(image, access) }
-        count(.manifest, .ok)
-        return ServerResponse(
-            200,
-            headers: [
-                ("Content-Type", found.mediaType), ("Docker-Content-Digest", "\(found.digest)"),
-                ("Content-Length", "\(found.size)"),
-            ])
+        return isHead ? response(to: found) : await manifest(image, access)
     }
 
     /// Requests a manifest while containerd resolves its tag again. Answering the tag first would save the same round trip,
@@ -96,14 +88,15 @@ extension MirrorService {
         }
     }
 
-    private func resolve(
-        _ tag: Reference, _ access: MirrorAccess, isPatient: Bool
-    ) async throws(RegistryError) -> Descriptor {
-        if isPatient { return try await access.client.resolve(tag) }
-        let timeout = RegistryError(.unreachable, "\(tag): no answer in time", transfer: .firstByteTimeout)
+    static func promptly<Value: Sendable>(
+        _ reference: Reference, retries: Bool = true, _ request: @escaping @Sendable () async throws -> Value
+    ) async throws(RegistryError) -> Value {
+        let timeout = RegistryError(.unreachable, "\(reference): no answer in time", transfer: .firstByteTimeout)
         do {
-            return try await withTimeout(Self.tagTimeout, throwing: timeout) {
-                try await RegistryClient.$retriesEnd.withValue(.now) { try await access.client.resolve(tag) }
+            return try await withTimeout(promptTime, throwing: timeout) {
+                try await RegistryClient.$retriesEnd.withValue(retries ? .now + promptTime : .now) {
+                    try await request()
+                }
             }
         } catch { throw error as? RegistryError ?? RegistryError(.cancelled, "cancelled") }
     }
@@ -122,10 +115,7 @@ extension MirrorService {
     /// outage in which `cluster.tagFallback` could have helped.
     private func refuse(tag: Reference, _ error: RegistryError, _ access: MirrorAccess) -> ServerResponse {
         if [.notFound, .rateLimited].contains(error.code) { return leaveTag() }
-        let namesFallback: Bool =
-            error.isOutage && access.credential == nil
-            && dependencies.outages?.manifests.lacksFallback(for: tag) == true
-        if error.code == .serverError, !namesFallback { return leaveTag() }
+        if error.code == .serverError, advice(after: error, tag).isEmpty { return leaveTag() }
         var answer: ServerResponse = refuse(.manifest, error, tag, access)
         if error.code == .unauthorized {
             // containerd's error then ends as it does without chunkd.
@@ -133,9 +123,13 @@ extension MirrorService {
             return answer
         }
         if error.code == .serverError, let status = error.status { answer.status = status }
-        let advice: String = namesFallback ? "; with cluster.tagFallback, peers resolve the tags of public images" : ""
-        answer.reason = "chunkd cannot resolve the tag at \(tag.registry): \(error.reason)\(advice)"
+        answer.reason = reason(for: error, "resolve the tag at", tag)
         return answer
+    }
+
+    /// containerd's error has only the status line, and would make the mirror look like the fault.
+    func reason(for error: RegistryError, _ action: String, _ reference: Reference) -> String {
+        "chunkd cannot \(action) \(reference.registry): \(error.reason)\(advice(after: error, reference))"
     }
 
     /// What the registry says to a request that one of its hosts has just answered.
@@ -146,7 +140,7 @@ extension MirrorService {
         }
         let asker: MirrorAccess = await consentAccess(for: access, at: image.registry)
         let consent: Consent = await asker.client.consent(to: image)
-        if consent == .unknown, asker.isAnonymous, await dependencies.outages?.manifests.isKnown(image) == true {
+        if consent == .unknown, asker.isAnonymous, await dependencies.outages?.records.isKnown(image) == true {
             return .given
         }
         guard consent == .refused else { return consent }
@@ -154,6 +148,7 @@ extension MirrorService {
             imageTable.revoke(access, image)
             if asker.credential == nil { imageTable.restrict(image, now: now) }
         }
+        await noteRefused(image, .unauthorized, asker)
         return consent
     }
 
@@ -175,12 +170,19 @@ extension MirrorService {
 
     /// Passes on to the agent what its own requests for the image need. This precedes the answer, since a container may
     /// read the image right after that.
-    func notePull(of image: Reference, _ document: FetchedManifest?, _ access: MirrorAccess, _ consent: Consent) async {
+    func notePull(
+        of image: Reference, _ document: FetchedManifest?, _ access: MirrorAccess, _ consent: Consent,
+        recorded: RecordedImage? = nil
+    ) async {
         var credential: RegistryCredential? = access.credential
         // A mirror that ignores credentials must not let wrong ones displace those that work.
         if consent == .refused, await !access.client.hasMirrorAskedForCredentials(image.registry) { credential = nil }
         if let credential { await access.client.pullCredentials?.store(credential, for: image) }
-        let pull = MirrorPull(image: image, document: document, credential: credential, client: access.client)
+        var keys = PullKeys()
+        keys.recorded = recorded
+        if let recorder = privateRecorder(access, image) { keys.note = { await recorder.note($0, $1) } }
+        let pull = MirrorPull(
+            image: image, document: document, credential: credential, client: access.client, keys: keys)
         await pullObserver.withLock { $0 }?.notify(pull)
     }
 }

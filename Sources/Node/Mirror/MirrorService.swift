@@ -91,7 +91,7 @@ final class MirrorService: HTTPResponder {
         case .manifest(let reference):
             guard let access = access(reference, call) else { return refuse(.manifest, .denied) }
             if reference.digest == nil { return await tag(reference, access, isHead: request.isHead) }
-            return await manifest(reference, access)
+            return await manifest(reference, access, isHead: request.isHead)
         case .blob(let digest, let reference):
             guard let access = access(reference, call) else { return refuse(.blob, .denied) }
             return await blob(digest, reference, access, call, isHead: request.isHead)
@@ -114,43 +114,57 @@ final class MirrorService: HTTPResponder {
 
     // MARK: - Manifests
 
-    /// Gives the manifest from the registry or one of its mirrors. Only a public one can come from the cluster instead.
-    func manifest(_ reference: Reference, _ access: MirrorAccess) async -> ServerResponse {
+    /// Gives the manifest from the registry or one of its mirrors, or during an outage from the cluster.
+    func manifest(_ reference: Reference, _ access: MirrorAccess, isHead: Bool = false) async -> ServerResponse {
+        if !isHead, let answer = await recordedDocument(reference, access) { return answer }
         let found: FetchedManifest
         do throws(RegistryError) {
-            let early = await earlyManifests.take(EarlyManifest(access: access.id, image: reference))
-            found = if let early { try early.get() } else { try await access.client.manifest(reference) }
+            if let early = await earlyManifests.take(EarlyManifest(access: access.id, image: reference)) {
+                found = try early.get()
+            } else if dependencies.outages?.isEnabled == true {
+                found = try await Self.promptly(reference) { try await access.client.manifest(reference) }
+            } else {
+                found = try await access.client.manifest(reference)
+            }
         } catch {
-            if let answer = await fallbackAnswer(for: reference, access, after: error) { return answer }
-            return await retryIfSkipped(error) { await manifest(reference, access) }
-                ?? refuse(.manifest, error, reference, access)
+            let recovered = await recover(from: error, reference, access, isHead: isHead) {
+                await manifest(reference, access, isHead: isHead)
+            }
+            if let recovered { return recovered }
+            var answer = refuse(.manifest, error, reference, access)
+            if answer.status == 502 { answer.reason = reason(for: error, "get the manifest from", reference) }
+            return answer
         }
         let consent: Consent = await consent(to: reference, access)
         if consent != .given, let answer = askForCredentials(access) { return answer }
-        if consent == .given, await access.isAnonymous(at: reference) {
-            await dependencies.outages?.manifests.note(found, of: reference)
+        if consent == .given {
+            await noteAccepted(reference, as: RecordedImage(found.descriptor, document: found.bytes), access)
         }
-        return await answer(with: found, of: reference, access, consent)
+        await note(found, of: reference, access, consent)
+        return response(to: found.descriptor, found.bytes)
     }
 
     /// A client that has the registry's consent has proved its right to the rest of the repository.
-    func answer(
-        with found: FetchedManifest, of reference: Reference, _ access: MirrorAccess, _ consent: Consent
-    ) async -> ServerResponse {
+    /// - Parameter recorded: the image's record, if that stands in for the registry.
+    func note(
+        _ found: FetchedManifest, of reference: Reference, _ access: MirrorAccess, _ consent: Consent,
+        recorded: RecordedImage? = nil
+    ) async {
         if consent == .given { imageTable.withLock { $0.grant(access, reference, now: now) } }
         manifests.note(found)
         if case .manifest(let manifest) = found.document {
             await noteVisibility(of: reference, access, consent)
             await note(manifest, found, reference, access, consent)
         }
-        await notePull(of: reference, found, access, consent)
+        await notePull(of: reference, found, access, consent, recorded: recorded)
+    }
+
+    /// - Parameter bytes: nil for the response to HEAD.
+    func response(to document: Descriptor, _ bytes: [UInt8]? = nil) -> ServerResponse {
         count(.manifest, .ok)
-        return ServerResponse(
-            200,
-            headers: [
-                ("Content-Type", found.descriptor.mediaType),
-                ("Docker-Content-Digest", found.descriptor.digest.description),
-            ], body: .bytes(found.bytes))
+        let headers = [("Content-Type", document.mediaType), ("Docker-Content-Digest", "\(document.digest)")]
+        guard let bytes else { return ServerResponse(200, headers: headers + [("Content-Length", "\(document.size)")]) }
+        return ServerResponse(200, headers: headers, body: .bytes(bytes))
     }
 
     private func noteVisibility(of image: Reference, _ access: MirrorAccess, _ consent: Consent) async {
@@ -197,7 +211,15 @@ final class MirrorService: HTTPResponder {
         var image: MirrorImageTable.Image? = imageTable.withLock {
             $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
-        if let known = image, await needsGrant(for: digest, of: known, access) { image = nil }
+        if let recorded = recordedImage(with: digest, at: reference, access) {
+            image = imageTable.withLock {
+                $0.image(of: reference, with: digest, now: now) ?? $0[recorded.descriptor.digest]
+            }
+        } else if let answer = askIfRecordedAsPrivate(digest, at: reference, access) {
+            return answer
+        } else if let known = image, await needsGrant(for: digest, of: known, access) {
+            image = nil
+        }
         var said: UInt64?
         if image == nil {
             // A client that may ask for the blob's size may have the blob.
@@ -243,11 +265,15 @@ final class MirrorService: HTTPResponder {
                 let body = try await body(
                     range, BlobRequest(blob: blob, image: image, reference: reference, access: access))
                 answer.body = .stream(body, length: UInt64(range.count))
+                await privateRecorder(access, reference)?.noteServed(digest)
                 if ParallelRanges.areAvoidable(range: call.field("range"), userAgent: call.field("user-agent")) {
                     answer.headers.append(("Transfer-Encoding", "chunked"))
                 }
             } catch {
-                guard let config = await config(digest, of: image), config.count == size else {
+                if case .failed(.denied) = error, access.credential != nil {
+                    await noteRefused(reference, .unauthorized, access)
+                }
+                guard let config = await config(digest, of: image, access), config.count == size else {
                     return refuse(.blob, error.reason, status: error.status)
                 }
                 answer.body = .bytes(Array(config[Int(range.lowerBound)..<Int(range.upperBound)]))
@@ -328,6 +354,7 @@ final class MirrorService: HTTPResponder {
     /// was fetched for another repository is given only when the registry confirms that this one has it too.
     private func isOf(_ repository: Reference, _ digest: Digest, _ access: MirrorAccess) async -> Bool {
         if imageTable.withLock({ $0.has(digest, in: repository) }) { return true }
+        if recordedImage(with: digest, at: repository, access) != nil { return true }
         let cache = dependencies.cache
         if await dependencies.disk.run({ cache.isKnown(digest, in: repository.name) }) {
             imageTable.withLock { $0.note(digest, in: repository) }

@@ -196,8 +196,8 @@ package enum SettingsTable {
             "cluster.unshared", \.cluster.unsharedImages, "Repositories whose data is not shared with any node."),
         .duration(
             "cluster.tagFallback", \.cluster.tagFallback, "0", .zero ... .seconds(30 * 86_400),
-            "While a registry is unavailable, resolve public tags as this node or its peers did within this time, at most 720h. Peers then choose what runs. 0: never."
-        ),
+            "While a registry is unavailable, pulls get the answer that it gave a node within this time, at most 720h: for a private image, to the same credentials. Peers then choose what a public tag stands for. 0: only public images by digest."
+        ).reloaded(),
         .rate(
             "cluster.uploadRate", \.cluster.uploadBytesPerSecond, "unlimited",
             "Maximum rate of uploads to all peers combined."

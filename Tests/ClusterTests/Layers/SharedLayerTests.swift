@@ -104,7 +104,7 @@ import Zstandard
     }
 
     @Test func aManifestRecordHasALimit() {
-        let record = ManifestRecord(time: 7, reference: "r.example/app:1", body: Array("a\nb".utf8))
+        let record = ManifestRecord(time: 7, subject: "r.example/app:1", body: Array("a\nb".utf8))
         #expect(ManifestRecord(decoding: record.encoded) == record)
         #expect(ManifestRecord(decoding: record.encoded + repeatElement(0, count: ManifestRecord.maxBytes)) == nil)
         #expect(ManifestRecord(decoding: Array("-1 r.example/app:1\n".utf8)) == nil)

@@ -1,5 +1,6 @@
 import AgentTelemetry
 import ChunkCore
+import Concurrency
 import FetchScheduling
 import Gossip
 import HTTPTransfer
@@ -20,6 +21,7 @@ package final class MetadataSharing: Sendable {
     private static let quickTrackers: Duration = .milliseconds(200)
     /// A part may take `PeerSearch.documentTime`, and one second more for so many bytes.
     private static let partBytesPerSecond: Int = 1 << 20
+    private static let askedAtOnce = 64
     private static let forever: Duration = .seconds(1 << 40)
 
     struct State {
@@ -177,7 +179,7 @@ package final class MetadataSharing: Sendable {
         await trackers.confirm([shared.id], within: trackers.timeToConfirm(since: began), onlyNewcomers: true)
     }
 
-    /// Asks trackers for the suppliers of several layers or public manifests, all at once. Earlier failures no longer count.
+    /// Asks trackers for the suppliers of several layers or registry records, all at once. Earlier failures no longer count.
     package func seekMetadata(named names: [Digest]) async {
         for name in names { changeMetadata(of: name) { $0.avoided = [] } }
         if !view.isAlone { await trackers.seekAndConfirm(names.compactMap { shared($0)?.id }) }
@@ -196,6 +198,18 @@ package final class MetadataSharing: Sendable {
     package func metadataPart(_ number: Int, size: Int, of manifest: Digest, from peer: NodeName) async -> [UInt8]? {
         let time: Duration = PeerSearch.documentTime + .seconds(size / Self.partBytesPerSecond)
         return await metadata(number, of: manifest, from: peer, limit: size, wait: .zero, within: time)
+    }
+
+    /// Requests a document from the peers that announce this name, all at once, and returns what they have sent.
+    func ask(atMost peers: Int, for document: MetadataDocument, of name: Digest, limit: Int) async -> [[UInt8]] {
+        await seekMetadata(named: [name])
+        guard let id = shared(name)?.id else { return [] }
+        let holders = view.state.withLock { $0.index.standings(of: id) }
+            .filter { $0.name != view.own && $0.record.fraction > 0 }
+        return await Array(holders.map(\.name).shuffled().prefix(peers)).concurrentMap(width: Self.askedAtOnce) {
+            await self.metadata(
+                document.rawValue, of: name, from: $0, limit: limit, wait: .zero, within: PeerSearch.documentTime / 2)
+        }.compactMap(\.self)
     }
 
     /// Notes that a peer's document failed its check.

@@ -82,10 +82,10 @@ package struct ManifestLoader: Sendable {
 
     /// During an outage, a public manifest can come from the cluster. A tenant's request always needs the registry.
     private func fetch(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
-        if reference.originKind == .hub, let known = dependencies.publicManifests, requester?.hasOwnHub != true {
+        if reference.originKind == .hub, let known = dependencies.records, requester?.hasOwnHub != true {
             return try await fetch(model: reference, known)
         }
-        guard let known = dependencies.publicManifests, requester?.isNode != false, reference.isInRegistry else {
+        guard let known = dependencies.records, requester?.isNode != false, reference.isInRegistry else {
             return try await registry.manifest(reference)
         }
         let found: FetchedManifest
@@ -104,7 +104,7 @@ package struct ManifestLoader: Sendable {
     }
 
     /// A public model that is pinned by its digest can come from the cluster, whoever asks.
-    private func fetch(model reference: Reference, _ known: PublicManifests) async throws(RegistryError)
+    private func fetch(model reference: Reference, _ known: RegistryRecords) async throws(RegistryError)
         -> FetchedManifest
     {
         let retriesEnd: ContinuousClock.Instant? = RegistryClient.retriesEnd

@@ -102,7 +102,7 @@ package struct ImageKeys: Sendable {
         var keys: [LayerPair: LayerKey] = [:]
         for layer in layers {
             let blob: Digest = layer.descriptor.digest
-            let known: LayerKey? = pairs[blob] == layer.pair ? found?.known[blob] : nil
+            let known = found?.recordedKey(of: blob) ?? (pairs[blob] == layer.pair ? found?.known[blob] : nil)
             keys[layer.pair] = known ?? samples[blob].map { LayerKey(host: origin.registry, layer, sample: $0) }
         }
         return keys
@@ -132,7 +132,9 @@ package struct ImageKeys: Sendable {
         let usable: Set<Digest> = pairs.isEmpty ? [] : await usableLayers(besidesThoseOf: repository)
         var known: [Digest: LayerKey] = [:]
         for pair in pairs where usable.contains(pair.content) {
-            known[pair.stored] = await recordedKey(of: pair, at: origin)
+            guard let key = await recordedKey(of: pair, at: origin) else { continue }
+            known[pair.stored] = key
+            await reader.keys.note(pair.stored, .key(key, diffID: pair.content))
         }
         return Sampling(blobs, known: known, at: origin, by: reader, node)
     }
@@ -152,7 +154,8 @@ package struct ImageKeys: Sendable {
         let secret = LayerKey.ManifestSecret(host: manifest.request.reference.registry, manifest: manifest.bytes)
         let blobs: [Descriptor] = Self.sampled(in: manifest.document)
         let secrets: [Digest] = blobs.compactMap { blob in
-            samples[blob.digest].map { secret.key(of: blob.digest, sample: $0).secret }
+            manifest.sampling?.recordedKey(of: blob.digest)?.secret
+                ?? samples[blob.digest].map { secret.key(of: blob.digest, sample: $0).secret }
         }
         return secrets.count == blobs.count ? ImageKey(manifest: manifest.digest, layers: secrets) : .random()
     }

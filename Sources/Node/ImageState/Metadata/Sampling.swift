@@ -23,8 +23,11 @@ package final class Sampling: Sendable {
 
         package let client: RegistryClient
         package let role: Role
+        package let keys: PullKeys
 
-        package init(_ client: RegistryClient, _ role: Role) { (self.client, self.role) = (client, role) }
+        package init(_ client: RegistryClient, _ role: Role, keys: PullKeys = PullKeys()) {
+            (self.client, self.role, self.keys) = (client, role, keys)
+        }
     }
 
     private static let timeout: Duration = .seconds(5)
@@ -42,6 +45,9 @@ package final class Sampling: Sendable {
     /// By blob. Those that could not be read are missing.
     package var samples: [Digest: [UInt8]] { get async { await task.value } }
 
+    /// The key that the registry's last answer to these credentials has given a blob. Nil unless it is unavailable.
+    package func recordedKey(of blob: Digest) -> LayerKey? { reader.keys.recorded?.key(of: blob) }
+
     init(
         _ blobs: [Descriptor], known: [Digest: LayerKey], at origin: Reference, by reader: Reader,
         read: [Digest: [UInt8]] = [:],
@@ -49,11 +55,15 @@ package final class Sampling: Sendable {
     ) {
         (self.reader, self.known) = (reader, known)
         var seen = Set(known.keys).union(read.keys)
-        let wanted: [Descriptor] = blobs.filter { seen.insert($0.digest).inserted }
+        let wanted: [Descriptor] = blobs.filter {
+            reader.keys.recorded?.key(of: $0.digest) == nil && seen.insert($0.digest).inserted
+        }
         let end: ContinuousClock.Instant = .now + Self.timeout
         task = Task {
             let found: [[UInt8]?] = await wanted.concurrentMap(width: Self.samplesAtOnce) {
-                await Self.sample($0, at: origin, by: reader.client, until: end, node)
+                let sample = await Self.sample($0, at: origin, by: reader.client, until: end, node)
+                if let sample { await reader.keys.note($0.digest, .sample(sample)) }
+                return sample
             }
             return zip(wanted, found).reduce(into: read) { $0[$1.0.digest] = $1.1 }
         }

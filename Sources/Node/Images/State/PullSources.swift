@@ -1,6 +1,7 @@
 import Access
 import Catalogue
 import ChunkCore
+import Cluster
 import Concurrency
 import FetchScheduling
 import Fetching
@@ -77,11 +78,12 @@ package final class PullSources {
     /// - Parameter client: has only the pull's credentials.
     /// - Parameter hasCredential: the mirror has passed them on to the agent.
     package func noteMirrored(
-        _ image: Reference, document: FetchedManifest?, by client: RegistryClient, hasCredential: Bool
+        _ image: Reference, document: FetchedManifest?, by client: RegistryClient, hasCredential: Bool,
+        keys: PullKeys
     ) async {
         if let digest = image.digest { outage.note(PullSourceTable.Key(image.name, digest), at: .now) }
         if isForContainers {
-            let reader = Sampling.Reader(client, .pull(isKept: hasCredential && keepsCredentials))
+            let reader = Sampling.Reader(client, .pull(isKept: hasCredential && keepsCredentials), keys: keys)
             await callers.note(reader, of: image, document: document)
         }
         await note(image, document: document)
