@@ -163,7 +163,8 @@ class MirrorNode(Node):
             path = self.containerd.directory / "hosts" / registry.host / "hosts.toml"
             path.parent.mkdir(exist_ok=True)
             server, others = self.fleet.hosts_file(registry).split("\n", 1)
-            path.write_text(f'{server}\n[host."http://{listen}"]\ncapabilities = ["pull"]\n{others}')
+            capabilities = ["pull", "resolve"] if "tagFallback" in self.settings["cluster"] else ["pull"]
+            path.write_text(f'{server}\n[host."http://{listen}"]\ncapabilities = {json.dumps(capabilities)}\n{others}')
 
     def start(self, *daemons: str) -> None:
         socket = self.sockets / "mirror.sock"
