@@ -35,7 +35,7 @@ VALUES: dict[str, list[Any]] = {
     "mirror.registries": ["*, Registry.example:5000", ["https://docker.io"], ["registry"]],
     "mirror.enabled": [True],
     "mirror.only": [True],
-    "mirror.serviceListen": ["off", ":4716"],
+    "mirror.serviceListen": ["off", ":4717"],
     "mirror.serviceRegistries": ["docker.io, Registry.example:5000", ["*"], ["registry"]],
     "proxy.https": ["http://user:word@proxy:3128", "proxy:3128"],
     "hub.endpoint": ["https://hub.example/path", "https://user@hub.example"],
@@ -66,7 +66,7 @@ VALUES: dict[str, list[Any]] = {
 SETTINGS: list[Json] = [
     *({key.split(".")[0]: {key.split(".")[1]: value} if "." in key else value} for key, values in VALUES.items() for value in values),
     {"mirror": {"only": True, "enabled": True, "registries": "*"}, "cluster": {"retain": "1Gi"}},
-    *({"mirror": {"enabled": True, "registries": "*", "serviceListen": ":4716", "serviceRegistries": names}} for names in ("", "ghcr.io")),
+    *({"mirror": {"enabled": True, "registries": "*", "serviceListen": ":4717", "serviceRegistries": names}} for names in ("", "ghcr.io")),
 ]
 POOLS = "mirror.nodes.label=os,mirror.nodes.values={a},retain.nodes.label=pool,retain.nodes.values={b},"
 VARIABLE = "agent.extraEnv[0].name=CHUNKD_{},agent.extraEnv[0].value={}"

@@ -74,7 +74,7 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- end -}}
 
 {{- define "chunkd.mirrorServicePort" -}}
-{{- regexFind "[0-9]+$" (dig "mirror" "serviceListen" ":4716" .Values.chunkd) | required "mirror.service needs a port in chunkd.mirror.serviceListen" -}}
+{{- regexFind "[0-9]+$" (dig "mirror" "serviceListen" ":4717" .Values.chunkd) | required "mirror.service needs a port in chunkd.mirror.serviceListen" -}}
 {{- end -}}
 
 {{- define "chunkd.trustDomain" -}}
