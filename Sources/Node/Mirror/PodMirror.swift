@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkCore
 import Concurrency
 import Downloads
@@ -7,6 +8,7 @@ import LinuxSystem
 import OCISpec
 import RegistryClient
 import Synchronization
+import Telemetry
 
 /// The mirror for programs in pods, which are tenants: docs/internals/formats/containerd.md, "The mirror service".
 /// Thread-safe.
@@ -40,7 +42,10 @@ package final class PodMirror: HTTPResponder {
         try Directory.create(directory, mode: 0o700)
         let records = try SharedImageRecords(directory: directory + "/images")
         visibility = ImageVisibility(directory: directory)
-        registry = RegistryClient(configuration: configuration.forPods(visibility), budget: node.spools.budget)
+        // Only the bytes count, so that no pod can make a registry look unavailable.
+        registry = RegistryClient(configuration: configuration.forPods(visibility), budget: node.spools.budget) {
+            if case .exchange(_, _, _, let bytes, _) = $0 { node.metrics.originBytes.increment(by: bytes) }
+        }
         service = MirrorService(
             MirrorService.Dependencies(
                 registries: Set(registries), accesses: MirrorAccesses(registry, nodeCredentials: false),
@@ -97,22 +102,22 @@ package final class PodMirror: HTTPResponder {
         do throws(RegistryError) {
             let named = try await access.client.resolve(reference)
             guard named.size <= Self.maxManifestBytes else { return service.refuse(.manifest, .size) }
-            if isHead { return answer(named, nil) }
+            if isHead { return service.response(to: named) }
             let image = reference.byDigest(named.digest)
             let key = "\(access.isAnonymous) \(image)"
             let kept = manifests.withLock { $0[key] }
             if let kept, isNoted(kept, in: image) {
                 service.imageTable.withLock { $0.grant(access, image, now: service.now) }
-                return answer(kept.descriptor, kept.bytes)
+                return service.response(to: kept.descriptor, kept.bytes)
             }
             let found = if let kept { kept } else { try await access.client.manifest(image) }
             guard found.bytes.count <= Self.maxManifestBytes else { return service.refuse(.manifest, .size) }
-            let response = await service.answer(with: found, of: image, access, .given)
+            await service.note(found, of: image, access, .given)
             manifests.withLock { manifests in
                 if manifests.count >= Self.maxManifests { manifests = [:] }
                 manifests[key] = found
             }
-            return response
+            return service.response(to: found.descriptor, found.bytes)
         } catch {
             return prefixed.refuse(manifest: reference, error, access)
         }
@@ -121,15 +126,6 @@ package final class PodMirror: HTTPResponder {
     private func isNoted(_ found: FetchedManifest, in repository: Reference) -> Bool {
         guard case .manifest = found.document else { return true }
         return service.imageTable.withLock { $0[found.descriptor.digest]?.repository.name } == repository.name
-    }
-
-    private func answer(_ manifest: Descriptor, _ bytes: [UInt8]?) -> ServerResponse {
-        service.count(.manifest, .ok)
-        let headers = [
-            ("Content-Type", manifest.mediaType), ("Docker-Content-Digest", "\(manifest.digest)"),
-            ("Content-Length", "\(manifest.size)"),
-        ]
-        return ServerResponse(200, headers: headers, body: .bytes(bytes ?? []))
     }
 
     private func blob(_ blob: Reference, _ call: ServerRequest, _ access: MirrorAccess) async -> ServerResponse {

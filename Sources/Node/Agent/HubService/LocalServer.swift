@@ -9,6 +9,15 @@ import Synchronization
 
 /// The listener of a service for the node's own programs and pods: the Hub service, or the mirror service.
 final class LocalServer: Sendable {
+    private struct LocalPods: HTTPResponder {
+        let clients: LocalClients
+        let mirror: PodMirror
+
+        func respond(to call: ServerRequest) async -> ServerResponse {
+            await clients.admits(call.addresses) ? mirror.respond(to: call) : PodMirror.notLocal
+        }
+    }
+
     static let policy: ResponderPolicy = .downloads(maxBodyBytes: 64 << 10)
 
     let servedPort: ServedPort
@@ -19,27 +28,25 @@ final class LocalServer: Sendable {
     static func all(_ settings: AgentSettings, _ images: ImageService, _ mirror: PodMirror?) -> [LocalServer] {
         var servers: [LocalServer] = []
         if let address = settings.hub.listen {
-            servers.append(LocalServer(.hub, address, policy, images.dependencies, HubResponder(images).respond))
+            servers.append(LocalServer(.hub, address, policy, images.dependencies, HubResponder(images)))
         }
         if let address = settings.mirror.serviceListen, let mirror {
-            let clients = LocalClients(disk: mirror.disk, followsRoutes: true)
-            servers.append(
-                LocalServer(.mirrorService, address, .mirror, images.dependencies) { call in
-                    await clients.admits(call.addresses) ? mirror.respond(to: call) : PodMirror.notLocal
-                })
+            let responder = LocalPods(clients: LocalClients(disk: mirror.disk, followsRoutes: true), mirror: mirror)
+            servers.append(LocalServer(.mirrorService, address, .mirror, images.dependencies, responder))
         }
         return servers
     }
 
     private init(
         _ name: PortName, _ address: AgentSettings.ListenAddress, _ policy: ResponderPolicy, _ node: ImageDependencies,
-        _ respond: @escaping HTTPServer.Respond
+        _ responder: any HTTPResponder
     ) {
         servedPort = ServedPort(name, address, node.metrics, node.logger)
         listen = { onShortage in
             try await HTTPServer.start(
                 host: address.host, port: address.port, group: EventLoops.pods, policy: policy,
-                onLoss: node.metrics.serving.losses(at: name), onShortage: onShortage, respond: respond)
+                onLoss: node.metrics.serving.losses(at: name), onShortage: onShortage,
+                respond: PlainDownloads(of: responder, node.metrics).respond)
         }
     }
 

@@ -55,9 +55,9 @@ export function seconds(value) {
   return value < 1 ? `${(value * 1000).toFixed(1)} ms` : `${value.toFixed(2)} s`;
 }
 
-/** Never rounds to 0% or 100%, which would claim that something is empty or complete. */
+/** Rounds down, as chunkctl does, but never to 0%, which would claim that something is empty. */
 export function percent(part, whole) {
   if (!whole) return "–";
   const share = (100 * part) / whole;
-  return share > 0 && share < 1 ? "<1%" : `${share >= 100 ? 100 : Math.min(99, Math.round(share))}%`;
+  return share > 0 && share < 1 ? "<1%" : `${Math.min(100, Math.floor(share))}%`;
 }
