@@ -1,4 +1,5 @@
 import ChunkCore
+import Cluster
 import Integrity
 import RegistryClient
 import Synchronization
@@ -52,16 +53,8 @@ final class MirrorAccesses: Sendable {
         _ registry: String, showing credential: RegistryCredential?, key: String? = nil, mayBeNode: Bool = true
     ) -> MirrorAccess {
         let hasHostsKey: Bool = key.map { base.isHostsKey($0, of: registry) } ?? false
-        let secret: String
-        var isNode = false
-        switch credential {
-        case .password(let username, let password): secret = "p\0\(username)\0\(password)"
-        case .identityToken(let token): secret = "i\0\(token)"
-        case .bearer(let token): secret = "b\0\(token)"
-        case nil:
-            isNode = nodeCredentials && mayBeNode
-            secret = isNode ? "n" : "a"
-        }
+        let isNode = credential == nil && nodeCredentials && mayBeNode
+        let secret = credential?.secretText ?? (isNode ? "n" : "a")
         let id = SHA256.hash(salt + Array("\(registry)\0\(hasHostsKey)\0\(secret)".utf8))
         let now = ContinuousClock.now
         return kept.withLock { kept in

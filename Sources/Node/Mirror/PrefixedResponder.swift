@@ -1,4 +1,5 @@
 import ChunkCore
+import Cluster
 import HTTPServing
 import OCISpec
 import RegistryClient
@@ -34,14 +35,22 @@ struct PrefixedResponder: HTTPResponder {
     private func manifest(_ reference: Reference, _ call: ServerRequest) async -> ServerResponse {
         if reference.digest != nil { return await forward(call, "manifests", reference) }
         // The node's credentials never resolve a tag: a name is easier to guess than a digest.
-        guard let access = service.access(reference, call, mayBeNode: false) else {
+        guard var access = service.access(reference, call, mayBeNode: false) else {
             return service.refuse(.manifest, .denied)
         }
+        access.challenge = nil
         do throws(RegistryError) {
-            let digest = try await access.client.resolve(reference).digest
-            return await forward(call, "manifests", reference.byDigest(digest))
+            let found = try await access.client.resolve(reference)
+            let image = reference.byDigest(found.digest)
+            if service.dependencies.outages?.isEnabled == true, await service.consent(to: image, access) == .given {
+                await service.noteAccepted(reference, as: RecordedImage(found), access)
+            }
+            return await forward(call, "manifests", image)
         } catch {
-            return refuse(manifest: reference, error, access)
+            let recovered = await service.recover(from: error, reference, access, isHead: call.method == "HEAD") {
+                await manifest(reference, call)
+            }
+            return recovered ?? refuse(manifest: reference, error, access)
         }
     }
 
