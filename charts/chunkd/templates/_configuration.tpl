@@ -153,6 +153,8 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- end -}}
 {{- $all := mergeOverwrite $needed (deepCopy .Values.chunkd) -}}
 {{- $_ := unset $all.preheat "images" -}}
+{{- /* A mirror-only pod has to change containerd's hosts for it. The others read it from a file. */ -}}
+{{- if not .Values.mirrorOnly }}{{ $_ := unset $all.cluster "tagFallback" }}{{ end -}}
 {{- if and .Values.retain.trustHolders $mode.peers (not .Values.mirrorOnly) -}}
 {{- $_ := set $all.cluster "trustHolders" true -}}
 {{- end -}}
@@ -196,6 +198,10 @@ caFile: /etc/chunkd/{{ ternary "trust" "tls" (fromYaml (include "chunkd.mode" .)
 {{- $cache := dig "indexer" "cacheSize" "4GiB" .Values.chunkd | toString -}}
 {{- $unit := regexFind "[KMGTP]i?" $cache -}}
 {{- .Values.indexer.storageLimit | default (print (regexFind "^[0-9.]+" $cache | mulf 2 | ceil | int64) (ternary "k" $unit (eq $unit "K"))) -}}
+{{- end -}}
+
+{{- define "chunkd.tagFallback" -}}
+{{- dig "cluster" "tagFallback" "" .Values.chunkd | default "" -}}
 {{- end -}}
 
 {{/* The preheat list, as YAML. */}}

@@ -48,6 +48,7 @@ affinity:
 {{- $global := printf "%s-%s" $job $root.Release.Namespace }}
 {{- $labels := include "chunkd.roleLabels" (dict "root" $root "role" $action) }}
 {{- $isUpgrade := ne $action "leave" }}
+{{- $announces := and (eq $action "unblock") (not $root.Values.mirrorOnly) }}
 {{- $hasSuccessPolicy := semverCompare ">=1.31.0-0" $root.Capabilities.KubeVersion.Version }}
 {{- $placement := ternary (include "chunkd.hookPlacement" (dict "root" $root "labels" $labels) | fromYaml) dict $isUpgrade }}
 {{- $agents := list $name }}
@@ -76,7 +77,7 @@ kind: Role
 metadata: {{- $metadata | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [{{ join ", " $agents }}], verbs: [get, patch]}
-  - {apiGroups: [""], resources: [pods], verbs: [list{{ if $isUpgrade }}, delete{{ end }}]}
+  - {apiGroups: [""], resources: [pods], verbs: [list{{ if $isUpgrade }}, delete{{ end }}{{ if $announces }}, patch{{ end }}]}
   {{- if and $isUpgrade (not $hasSuccessPolicy) }}
   - {apiGroups: [batch], resources: [jobs], resourceNames: [{{ $job }}], verbs: [patch]}
   {{- end }}
@@ -151,6 +152,9 @@ spec:
             - {name: POD, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             {{- end }}
             - {name: DAEMONSET, value: {{ ternary $pulls $agents (eq $action "pulled") | join " " }}}
+            {{- if $announces }}
+            - {name: TAG_FALLBACK, value: {{ include "chunkd.tagFallback" $root | default "0" | quote }}}
+            {{- end }}
             {{- if eq $action "pulled" }}
             - {name: AGENTS, value: {{ join " " $agents }}}
             {{- with $mirrorNodes }}

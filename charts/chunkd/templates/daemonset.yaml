@@ -173,6 +173,9 @@ spec:
             {{- if $holderSecrets.pullSecret }}
             - {name: CHUNKD_DOCKER_CONFIG, value: /etc/chunkd/holder/.dockerconfigjson}
             {{- end }}
+            {{- if not $isMirror }}
+            - {name: TAG_FALLBACK_FILE, value: /etc/chunkd/preheat/tag-fallback}
+            {{- end }}
             {{- if .Values.hub.service }}
             - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
             {{- end }}

@@ -1,4 +1,4 @@
-# Agents reload this list, so it is not part of the checksum that replaces their pods.
+# Agents reload these files, so they are not part of the checksum that replaces their pods.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,3 +8,6 @@ metadata:
 data:
   images.yaml: |
     {{- include "chunkd.preheatImages" . | nindent 4 }}
+  {{- with include "chunkd.tagFallback" . }}
+  tag-fallback: {{ quote . }}
+  {{- end }}

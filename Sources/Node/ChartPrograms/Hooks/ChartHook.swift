@@ -1,4 +1,6 @@
 import ChunkCore
+import Concurrency
+import FoundationEssentials
 import LinuxSystem
 import HTTPTransfer
 import Kubernetes
@@ -12,11 +14,12 @@ import Settings
 ///   The nodes that match MIRROR_NODES, a label selector, then leave if they are not mirror-only yet.
 ///   If REGISTRY_ACCESS is `false`, the nodes that still have that access complete their images.
 ///   Last, it counts the sick nodes of the DaemonSets in AGENTS, and takes back an interrupted uninstall.
-/// - `unblock`, after either: lets the rollout go past those nodes.
+/// - `unblock`, after either: lets the rollout go past those nodes, and has the kubelets deliver a changed TAG_FALLBACK.
 /// - `leave`, before an uninstall: has each node complete its images and return to overlayfs.
 struct ChartHook: Sendable {
     private static let maxAttempts: Int = 10
     private static let maxNames: Int = 20
+    private static let patchesAtOnce = 16
 
     private let pod: PodEnvironment
     private let namespace: String
@@ -168,7 +171,27 @@ struct ChartHook: Sendable {
             try await patch(name, change)
             try await disown(name)
         }
+        if let value = pod["TAG_FALLBACK"], let first = names.first { await announce(tagFallback: value, to: first) }
         return "no sick node blocks the rollout"
+    }
+
+    /// The kubelet updates a pod's ConfigMaps as soon as the pod changes, and otherwise within about 90 s. So an error only
+    /// delays the setting.
+    private func announce(tagFallback value: String, to name: String) async {
+        let key = "chunkd.dev/tag-fallback"
+        do {
+            var outdated: [String] = []
+            try await client.list(Pod.self, at: podsPath, selector: try await daemonSet(name).selector) {
+                if $0.metadata.annotations?[key] ?? "0" != value { outdated.append($0.metadata.name) }
+            }
+            let body = Array(try JSONEncoder().encode(["metadata": ["annotations": [key: value]]]))
+            await outdated.concurrentMap(width: Self.patchesAtOnce) { agent in
+                let path = "\(podsPath)/\(KubernetesClient.escaped(agent))"
+                do throws(KubernetesError) {
+                    try await client.send(.init(.patch, path, body: body, contentType: "application/merge-patch+json"))
+                } catch { if error.status != 404 { say(error.message) } }
+            }
+        } catch { say("cannot tell the agents of cluster.tagFallback: \(error)") }
     }
 
     private func leave() async throws -> String {
