@@ -150,7 +150,7 @@
 #   keyed: []
 #   # Repositories whose data is not shared with any node.
 #   unshared: []
-#   # While a registry is unavailable, resolve public tags as this node or its peers did within this time, at most 720h. Peers then choose what runs. 0: never.
+#   # While a registry is unavailable, pulls get the answer that it gave a node within this time, at most 720h: for a private image, to the same credentials. Peers then choose what a public tag stands for. 0: only public images by digest.
 #   tagFallback: 0
 #   # Maximum rate of uploads to all peers combined.
 #   uploadRate: unlimited
@@ -200,6 +200,10 @@
 #   quota: 10GiB
 #   # Use chunkd's own credentials for anonymous pulls. Any process on the node can then pull with them.
 #   useNodeCredentials: false
+#   # Address at which programs in the node's own pods and containers can pull through the mirror.
+#   serviceListen: off
+#   # Registries that are served at that address, each as `HOST[:PORT]`.
+#   serviceRegistries: []
 
 # gate:
 #   # User that chunkd runs as.
