@@ -1,6 +1,8 @@
-"""What CI jobs that pull through the mirror service cost their registries."""
+"""What CI jobs that pull through the mirror service cost their registries, and their node."""
 
 import concurrent.futures
+import contextlib
+import http.client
 import os
 import shutil
 
@@ -47,3 +49,22 @@ def test_jobs_with_empty_stores(pytestconfig):
         for node in fleet.nodes:
             pulls = [pull["reference"] for pull in node.request("/v1/stat").get("recentPulls") or []]
             assert not any(image.repository in name for name in pulls for image in images.values()), f"{node.name} has pulled {pulls}"
+
+
+def test_stalled_jobs_leave_the_node_its_mirror(pytestconfig):
+    """They request more layers than the mirror has download slots, or connections to the registry."""
+    with harness.container_disk(pytestconfig, 2) as disk, MemoryRegistry() as registry, Fleet(disk / "fleet", [registry]) as fleet:
+        service = f"127.0.0.1:{rig.free_port()}"
+        fleet.mirror_settings = {"serviceListen": service, "serviceRegistries": [registry.host]}
+        node = fleet.add(mirror_only=True)
+        layers = [Layer.of_files({"data": os.urandom(100_000)}) for _ in range(101)]
+        own, *stalled = (registry.push(f"app-{number}:1", [layer]) for number, layer in enumerate(layers))
+        seen = []
+        with registry.holding(*layers[1:]), registry.observing(seen.append), contextlib.ExitStack() as connections:
+            for image in stalled:
+                connection = connections.enter_context(contextlib.closing(http.client.HTTPConnection(service)))
+                connection.request("GET", f"/v2/{image.repository}/blobs/{image.layers[0].digest}?ns={registry.host}")
+            rig.until(60, "the downloads begin", lambda: all(any(layer.digest in path for path in seen) for layer in layers[1:]))
+            node.containerd.pull(own)
+            pull = node.request("/v1/stat")["recentPulls"][0]
+            assert pull["reference"] == f"{registry.host}/{own.repository}" and pull["originBytes"] == len(layers[0].blob), pull

@@ -50,6 +50,9 @@ package struct PieceSource: Sendable {
         self.checkRoom = checkRoom
     }
 
+    /// The mirror downloads in the background only for pods' own programs.
+    var isForPod: Bool { isForMirror && priority.isBackground }
+
     /// This source for the pieces that only peers or the indexer need.
     var forOthers: PieceSource {
         var copy: PieceSource = self

@@ -76,7 +76,9 @@ package final class SpoolTable: Sendable {
         _ use: LayerSpool.Use, of blob: Descriptor, key: LayerKey?, from source: PieceSource,
         draft: LayerSpool.DraftMaker? = nil
     ) -> LayerSpool {
-        if spools.withLock({ $0.values.reduce(blob.size) { $0 + $1.size } }) > Self.maxBytes { dropUnused() }
+        // The sizes that pods declare must not displace the node's spools. The mirror's quota bounds their files.
+        let bytes = spools.withLock { $0.values.filter { !$0.source.isForPod }.reduce(blob.size) { $0 + $1.size } }
+        if bytes > Self.maxBytes, !source.isForPod { dropUnused() }
         defer { dropExpired() }
         func make(_ key: LayerKey?) -> LayerSpool {
             LayerSpool(
