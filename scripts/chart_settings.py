@@ -71,6 +71,7 @@ KEYS: dict[str, tuple[str, str]] = {
     "quota.minFree": ("[+]?[0-9]+%?", "a percentage"),
     "mirror.listen": (rf"(127(\.[0-9]+){{3}}|\[[0:]+1\]|\[[0:]+(?i:ffff):.+\]):{PORT}", "a loopback address, 127.0.0.1:port or [::1]:port"),
     "mirror.registries": (rf"\*|(?i:{REGISTRY})", "a registry as HOST[:PORT], or *"),
+    "mirror.serviceRegistries": (f"(?i:{REGISTRY})", "a registry as HOST[:PORT]"),
     "mirrors": (f"{HOST}(/({REPOSITORY}/?)?)?", "host or host:port with an optional /prefix, without a scheme"),
 }
 # Docker Hub has one name in a pattern, and no repository of one word.

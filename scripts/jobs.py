@@ -136,6 +136,7 @@ TEST = [
     Job("histories-2.1", 60, f"{HISTORIES} 2.1 --exitfirst --seconds 35", ROOT, waits=True),
     Job("offload", 15, f"{PYTEST}/test_offload.py", ROOT),
     Job("mirror-streams", 15, f"{PYTEST}/test_mirror_streams.py", ROOT),
+    Job("mirror-service", 20, f"{PYTEST}/test_mirror_service.py", ROOT),
     Job("fleet", 210, without_slow("fleet"), ROOT),
     Job("retention", 50, f"{PYTEST}/retention", ROOT),
     Job("peers", 30, f"scripts/pytest {FAST_PEERS}", ROOT),
@@ -156,7 +157,7 @@ TEST = [
 KUBERNETES = {"fuse": 500, "tree": 400, "ipv6": 700, "dual-stack": 700, "crowded": 250, "refusals": 250, "rendered": 250}
 KUBERNETES |= {"autoscaling": 600, "stuck": 600, "platforms": 400, "cos": 200, "distributions": 400, "mirror": 150, "outage": 300}
 KUBERNETES |= {"neighbors": 400, "operations": 600, "offload": 350, "pools": 500, "proof": 480, "relabeled": 300}
-KUBERNETES |= {"mirror-kubeadm": 400, "mirror-clouds": 600, "mirror-distributions": 600, "workflow": 300}
+KUBERNETES |= {"mirror-kubeadm": 400, "mirror-clouds": 600, "mirror-distributions": 600, "workflow": 300, "mirror-service": 400}
 
 LONG = [
     Job("fuzz", 700, 'scripts/fuzz "${FUZZ_SECONDS:-10}"'),
@@ -240,6 +241,7 @@ LONG = [
     Job("arm64", 2400, "make --old-file=release try-arm64", ROOT, downloads=True),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
     Job("docker", 200, f"{PYTEST}/docker -m 'long and isolated'", FANOTIFY, downloads=True),
+    Job("mirror-service-clients", 150, f"{PYTEST}/test_mirror_clients.py -m long", ROOT, downloads=True),
     Job("podman-peers", 15, f"{PYTEST}/docker/test_peers.py -m long", ROOT),
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
     Job("signing", 60, "scripts/check-push --sign", ROOT),
