@@ -80,7 +80,17 @@ def check_generated_ca(server: str) -> None:
     expect(render(server, CHART) == objects, "a release without a generated CA does not use the issuer")
 
 
+def check_tag_fallback() -> None:
+    """It is set during an outage, so it replaces only mirror-only pods, which have to change containerd's hosts."""
+    for mode, replaced in (("containerd.defaultSnapshotter", []), ("mirrorOnly", ["chunkd", "chunkd-control-plane"])):
+        before, after = (render(None, CHART, f"--set={mode}=true{value}") for value in ("", ",chunkd.cluster.tagFallback=24h"))
+        changed = sorted(name for (kind, name), item in before.items() if kind in ("DaemonSet", "Deployment") and item != after[kind, name])
+        expect(changed == replaced, f"with {mode}, cluster.tagFallback changes {changed}")
+        expect(after["ConfigMap", "chunkd-preheat"]["data"]["tag-fallback"] == "24h", "running agents cannot read cluster.tagFallback")
+
+
 def main() -> None:
+    check_tag_fallback()
     with tempfile.TemporaryDirectory() as directory:
         check_removed_values(directory)
         check_reuse_is_refused(directory)

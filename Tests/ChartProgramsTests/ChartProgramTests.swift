@@ -180,6 +180,18 @@ import Testing
         #expect(cluster.writes.elementsEqual(["pods/twin"]) { $0.contains($1) }, "\(cluster.writes)")
     }
 
+    @Test func aChangedTagFallbackMakesTheKubeletsUpdateTheAgentsFiles() async throws {
+        addAgents()
+        try await hook(["TAG_FALLBACK": "0"]).run(["unblock"])
+        #expect(cluster.writes.isEmpty)
+        cluster.set("\(FakeCluster.pods)/old", #"{"metadata":{"name":"old"}}"#)
+        cluster.set(
+            "\(FakeCluster.pods)/new", #"{"metadata":{"name":"new","annotations":{"chunkd.dev/tag-fallback":"24h"}}}"#)
+        try await hook(["TAG_FALLBACK": "24h"]).run(["unblock"])
+        #expect(cluster.writes.contains { $0.contains("pods/old") && $0.contains(#"tag-fallback":"24h""#) })
+        #expect(!cluster.writes.contains { $0.contains("pods/new") }, "\(cluster.writes)")
+    }
+
     @Test func aJobWithoutASuccessPolicyDoesNotReplaceTheTwin() async throws {
         addAgents()
         let unblocker = try hook(["JOB": "chunkd-unblock", "POD": "own"])

@@ -2,6 +2,8 @@ import ChunkCore
 import Fetching
 import Integrity
 import LazyIndex
+import OCISpec
+import RegistryClient
 import Zstandard
 
 @testable import Cluster
@@ -72,4 +74,9 @@ let sharedLayerFuzzTargets: [FuzzTarget] = [
     require(
         ManifestRecord(decoding: record.encoded) == record || record.encoded.count > ManifestRecord.maxBytes,
         "another record")
+    require(!record.isRefusal || record.group == nil, "a refusal that its repository's refusal would withdraw")
+    guard let repository = try? Reference("r.example/app") else { return }
+    require(RecordScope(anonymousAt: repository).open(record) == nil, "a forged seal")
+    guard let image = try? OCIJSON.decode(RecordedImage.self, from: record.body) else { return }
+    require(image.fetched.map { SHA256.hash($0.bytes) == image.descriptor.digest } ?? true, "another document")
 }
