@@ -254,10 +254,11 @@ def test_moved_tag(fleet, registry):
 
 
 @pytest.mark.long
-def test_base_from_another_repository_and_restarts(fleet, registry):
+@pytest.mark.parametrize("prefix", ["private/", ""])
+def test_base_from_another_repository_and_restarts(fleet, registry, prefix):
     first, second = fleet.nodes
-    base = registry.image("private/base")
-    image = registry.image("private/app", *base.layers)
+    base = registry.image(f"{prefix}base")
+    image = registry.image(f"{prefix}app", *base.layers)
     seed(first, base, image)
     fleet.restart(first, second)
     set_fallback(fleet, "1h")
