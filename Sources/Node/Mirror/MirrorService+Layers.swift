@@ -20,11 +20,7 @@ extension MirrorService: LocalBlobs {
     /// has no sample.
     func name(of request: BlobRequest) async -> (key: LayerKey, ignoresRanges: Bool)? {
         guard let image = request.image, let sharing = image.sharing else { return nil }
-        if let key = recordedImage(with: request.blob.digest, at: request.reference, request.access)?
-            .key(of: request.blob.digest, isByLayer: dependencies.sharing.sharesLayers(of: request.reference.name))
-        {
-            return (key, false)
-        }
+        if let key = recordedKey(of: request) { return (key, false) }
         var sampled: (key: LayerKey?, ignoresRanges: Bool)?
         if dependencies.spools.keepsPieces, image.largeLayers.contains(where: { $0.digest == request.blob.digest }) {
             sampled = try? await withTimeout(Self.timeout) {
@@ -51,7 +47,7 @@ extension MirrorService: LocalBlobs {
         if layer == nil, isPublic, blob.size <= LayerPieces.size { return (nil, false) }
         let listed: Descriptor = image.layers.first { $0.digest == blob.digest } ?? blob
         guard let bytes = try await Self.sample(of: listed, in: image.repository, client) else { return (nil, true) }
-        await privateRecorder(access, image.repository)?.note(blob.digest, .sample(bytes))
+        await keyRecorder(access, image.repository)?.note(blob.digest, .sample(bytes))
         guard let layer else { return (isPublic ? nil : image.secret.key(of: blob.digest, sample: bytes), false) }
         return (LayerKey(host: image.repository.registry, layer, sample: bytes), false)
     }
@@ -72,7 +68,7 @@ extension MirrorService: LocalBlobs {
     // MARK: - Cached blobs
 
     /// Announces an image's cached blobs under their keys. Those of a public image also have one that takes no sample.
-    /// Only a pull during an outage asks for a private image's small layers.
+    /// Only a pull during an outage asks for a small layer under a key with a sample.
     func shareBlobs(of manifest: Digest) async {
         guard dependencies.cluster != nil, let image = imageTable.withLock({ $0[manifest] }),
             let sharing = image.sharing
@@ -96,7 +92,6 @@ extension MirrorService: LocalBlobs {
             }
         }
         for layer in layers where own.contains(layer.descriptor) {
-            guard layer.descriptor.size > BlobCache.smallSize || !sharing.isPublic else { continue }
             guard let sample = await sample(of: layer.descriptor, for: image.repository) else { continue }
             share(layer.descriptor, key: LayerKey(host: image.repository.registry, layer, sample: sample))
         }

@@ -40,6 +40,11 @@ package final class MirrorOutages: Sendable {
     /// A mirror that is not asked for tags would miss the refusal of revoked credentials.
     var keepsPrivate: Bool { seesTags || isEnabled }
 
+    /// The snapshotter gets the keys of a public image's layers from the peers that have the image.
+    func keepsKeys(for access: MirrorAccess) -> Bool {
+        access.credential == nil ? isEnabled && !seesTags : keepsPrivate
+    }
+
     fileprivate func recorder(_ service: MirrorService, _ access: MirrorAccess, _ repository: Reference) -> PullRecorder
     {
         let key = Key(access: access.id, repository: repository.name)
@@ -63,18 +68,18 @@ extension MirrorService {
 
     // MARK: - While the registry answers
 
-    /// Nil unless the access has credentials whose answers are kept.
-    func privateRecorder(_ access: MirrorAccess, _ repository: Reference) -> PullRecorder? {
-        guard let outages = dependencies.outages, access.credential != nil, outages.keepsPrivate else { return nil }
+    /// Nil unless the keys of layers are recorded for this access.
+    func keyRecorder(_ access: MirrorAccess, _ repository: Reference) -> PullRecorder? {
+        guard let outages = dependencies.outages, outages.keepsKeys(for: access) else { return nil }
         return outages.recorder(self, access, repository)
     }
 
     /// Records a tag or a document to which the registry has given its consent.
     func noteAccepted(_ reference: Reference, as image: RecordedImage, _ access: MirrorAccess) async {
+        guard let outages = dependencies.outages else { return }
         let isPublic = await access.isAnonymous(at: reference.byDigest(image.descriptor.digest))
-        let recorder =
-            isPublic ? dependencies.outages?.recorder(self, access, reference) : privateRecorder(access, reference)
-        await recorder?.noteAccepted(reference, as: image)
+        guard isPublic || access.credential != nil && outages.keepsPrivate else { return }
+        await outages.recorder(self, access, reference).noteAccepted(reference, as: image)
     }
 
     /// Withdraws the records that a 401, 403 or 404 contradicts.
@@ -110,7 +115,7 @@ extension MirrorService {
         to reference: Reference, _ access: MirrorAccess, after error: RegistryError, isHead: Bool
     ) async -> ServerResponse? {
         guard let outages = dependencies.outages else { return nil }
-        let own = outages.isEnabled ? await privateRecorder(access, reference)?.scope() : nil
+        let own = outages.isEnabled && access.credential != nil ? await keyRecorder(access, reference)?.scope() : nil
         guard
             let answer = await outages.records.answer(
                 to: reference, in: own, mayBePrivate: !access.isAnonymous, after: error),
@@ -179,6 +184,16 @@ extension MirrorService {
         dependencies.outages?.pulls.withLock { $0.image(with: blob, at: repository, for: access.id, now: now) }
     }
 
+    /// The key of a layer whose pull began during an outage. Any member can write a public record, so that grants nothing.
+    func recordedKey(of request: BlobRequest) -> LayerKey? {
+        let (blob, repository) = (request.blob.digest, request.reference)
+        var image = recordedImage(with: blob, at: repository, request.access)
+        if image == nil, request.image?.sharing?.isPublic == true {
+            image = dependencies.outages?.pulls.withLock { $0.image(with: blob, at: repository, for: nil, now: now) }
+        }
+        return image?.key(of: blob, isByLayer: dependencies.sharing.sharesLayers(of: repository.name))
+    }
+
     /// An image's config from its record, or from peers that have the image, although their mirrors have not cached it.
     func config(_ digest: Digest, of image: MirrorImageTable.Image?, _ access: MirrorAccess) async -> [UInt8]? {
         guard let image, image.blobs.first?.digest == digest else { return nil }
@@ -194,7 +209,7 @@ extension MirrorService {
         else { return "" }
         return outages.isEnabled
             ? "; no node has a usable record of such a pull within cluster.tagFallback"
-            : "; with cluster.tagFallback, peers resolve the images that they have pulled"
+            : "; with cluster.tagFallback, peers resolve the images that they have pulled: see docs/operate/outages.md"
     }
 }
 

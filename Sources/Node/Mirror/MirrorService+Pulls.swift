@@ -180,7 +180,7 @@ extension MirrorService {
         if let credential { await access.client.pullCredentials?.store(credential, for: image) }
         var keys = PullKeys()
         keys.recorded = recorded
-        if let recorder = privateRecorder(access, image) { keys.note = { await recorder.note($0, $1) } }
+        if let recorder = keyRecorder(access, image) { keys.note = { await recorder.note($0, $1) } }
         let pull = MirrorPull(
             image: image, document: document, credential: credential, client: access.client, keys: keys)
         await pullObserver.withLock { $0 }?.notify(pull)

@@ -265,7 +265,7 @@ final class MirrorService: HTTPResponder {
                 let body = try await body(
                     range, BlobRequest(blob: blob, image: image, reference: reference, access: access))
                 answer.body = .stream(body, length: UInt64(range.count))
-                await privateRecorder(access, reference)?.noteServed(digest)
+                await keyRecorder(access, reference)?.noteServed(digest)
                 if ParallelRanges.areAvoidable(range: call.field("range"), userAgent: call.field("user-agent")) {
                     answer.headers.append(("Transfer-Encoding", "chunked"))
                 }

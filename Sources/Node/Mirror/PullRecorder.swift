@@ -82,6 +82,8 @@ actor PullRecorder {
         if let scope = await scope() { await records.withdraw(reference, in: scope, after: code, at: now) }
     }
 
+    private var needsKeys: Bool { service?.dependencies.outages?.keepsKeys(for: access) == true }
+
     func scope() async -> RecordScope? {
         await records.scope(of: access.credential, hasHostsKey: access.hasHostsKey, at: repository)
     }
@@ -133,7 +135,7 @@ actor PullRecorder {
             accepted.image.document = try? await Data(access.client.manifest(reference).bytes)
         }
         let fetched = accepted.image.fetched
-        if let fetched, case .manifest(let manifest) = fetched.document, !scope.isAnonymous {
+        if let fetched, case .manifest(let manifest) = fetched.document, needsKeys {
             let image = MirrorImageTable.Image(manifest, bytes: fetched.bytes, of: reference, sharing: nil)
             await addKeys(of: image, to: &accepted.image, mayAsk: mayAsk)
         }
@@ -188,7 +190,7 @@ actor PullRecorder {
 
     /// Whether the rest of a slow pull can add nothing.
     private func isComplete(_ image: RecordedImage) -> Bool {
-        guard access.credential != nil, case .manifest(let manifest)? = image.fetched?.document else { return true }
+        guard needsKeys, case .manifest(let manifest)? = image.fetched?.document else { return true }
         return manifest.layers.allSatisfy { image.key(of: $0.digest) != nil }
     }
 }

@@ -58,8 +58,8 @@ struct RecordedPulls {
         return (document, leaf, pulls[index].access == nil)
     }
 
-    /// The private image whose record gives this access the blob.
-    mutating func image(with blob: Digest, at repository: Reference, for access: Digest, now: Duration)
+    /// The image whose record has the blob for this access, or with nil for anonymous pulls.
+    mutating func image(with blob: Digest, at repository: Reference, for access: Digest?, now: Duration)
         -> RecordedImage?
     {
         guard let index = pulls.lastIndex(where: { $0.access == access && Self.opens($0, blob, repository, now) })

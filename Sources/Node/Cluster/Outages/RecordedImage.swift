@@ -9,7 +9,7 @@ package struct RecordedImage: Codable, Equatable, Sendable {
     package let descriptor: Descriptor
     /// Nil if only a tag was resolved, because containerd had the image.
     package var document: Data?
-    /// The rest is only for a private image.
+    /// The rest is for a private image, and for a public one on nodes without the snapshotter.
     package var config: Data?
     /// The secrets of `LayerKey`s by the layers' digests: those of tar layers, and those that count only for this manifest.
     package var layerKeys: [String: Digest] = [:]

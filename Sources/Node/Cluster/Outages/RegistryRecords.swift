@@ -89,7 +89,8 @@ package final class RegistryRecords: Sendable {
     package func keep(_ image: RecordedImage, of repository: Reference, in scope: RecordScope, at time: Double) async {
         let reference = repository.byDigest(image.descriptor.digest)
         if scope.isAnonymous, let document = image.document {
-            return await keep(Array(document), isSealed: false, for: reference, scope, time)
+            await keep(Array(document), isSealed: false, for: reference, scope, time)
+            if image.config == nil { return }
         }
         // An image that exceeds the limit of a record can still start on the nodes that have it.
         let forms = [image, RecordedImage(image.descriptor)].compactMap { try? OCIJSON.encode($0) }
@@ -120,14 +121,8 @@ package final class RegistryRecords: Sendable {
 
     /// This node's record of an image that is named by its digest.
     package func own(_ image: Reference, in scope: RecordScope) async -> RecordedImage? {
-        for subject in Self.subjects(of: image, in: scope) {
-            if let found = await store.own(subject).flatMap({ Self.opened($0, scope) }).flatMap({
-                Self.image($0, image)
-            }) {
-                return found
-            }
-        }
-        return nil
+        let records = await Self.subjects(of: image, in: scope).concurrentMap { [store] in await store.own($0) }
+        return Self.merged(records.compactMap { $0.flatMap { Self.opened($0, scope) } }, image)
     }
 
     /// Withdraws a reference after a 404, and the whole repository after a 401 or 403. Any other error changes nothing.
