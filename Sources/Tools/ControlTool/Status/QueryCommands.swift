@@ -97,8 +97,7 @@ enum StatText {
         return rows + [
             (
                 "hint",
-                "with cluster.tagFallback, pulls use its earlier answers. You can set that now, "
-                    + "but mirror-only nodes need it beforehand for tags"
+                "while it is down, pulls by tag and private images need cluster.tagFallback: see docs/operate/outages.md"
             ),
             ("hint", "if it is up, the agent may lack the node's CAs or proxy: run chunkctl doctor"),
         ]
