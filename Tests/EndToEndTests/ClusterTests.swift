@@ -41,8 +41,9 @@ extension EndToEnd {
             // A busy machine may have a node suspected for a moment.
             #expect(try Wait.until(.seconds(30)) { try cluster.seeEachOther([1, 2, 3, 4]) })
             #expect(peers.peers.reduce(0) { $0 + $1.receivedBytes } > 48_000_000)
-            // The index has the image's data blob, and the records for its metadata and its public manifest.
-            #expect(stat.offloadRatio == 1 && stat.indexBlobs == 3)
+            // The index has the image's data blob, and the records for its metadata, its manifest, its tag and its
+            // repository.
+            #expect(stat.offloadRatio == 1 && stat.indexBlobs == 5)
             #expect(try cluster.metric(4, "chunkd_image_part_bytes_total", ["source": "registry"]) == 0)
 
             let explained = try #require(try cluster.explain(4, image).blobs.first)
