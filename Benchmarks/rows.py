@@ -127,6 +127,7 @@ OTHER_STARTS = [
     Row("Python from a peer, on links of 200 Mbit/s", "slow-links", "later"),
     *(row for row in NEW_NODES if row.sample in ("taint", "neither")),
     Row("Mirror-only mode: PyTorch from a peer, on a cloud disk", "mirror-torch", "second"),
+    Row("A CI job's pull of 200 MiB from the mirror service's cache", "mirror-service", "warm", rival="a local registry proxy"),
 ]
 
 
