@@ -49,11 +49,12 @@ extension EndToEnd {
             // Node 1 is in the zone of node 3, and would ask it before node 2 for parts as well.
             try cluster.scenario("hostile-member", "3")
             // It claims the chunkd image's blob, that image's metadata, and the four layers that are large enough for a key
-            // of their own.
+            // of their own. It learns of them gradually, among small layers and records that no pull asks for.
             var claims = 0
             let isBelieved = try Wait.until(.seconds(30)) {
                 claims = try cluster.peer(3, of: 1)?.completeBlobs ?? 0
-                return claims >= 6
+                let honest = try #require(try cluster.peer(2, of: 1))
+                return claims >= max(6, honest.completeBlobs + honest.partialBlobs)
             }
             #expect(isBelieved, "node 1 knows \(claims) of node 3's claims")
             // Layers come first. After the chunks, node 1 may avoid node 3 as slow, or prefer node 2 as fast.
