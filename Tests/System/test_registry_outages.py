@@ -7,6 +7,7 @@ import itertools
 import json
 import os
 import signal
+import subprocess
 import threading
 import time
 
@@ -311,6 +312,81 @@ def test_login_for_manifests_only(fleet, registry):
         assert pull(second, image, "reader") is None
 
 
+def plant(forger, records):
+    """Makes a member serve these public records."""
+    for subject, body in records.items():
+        path = forger.state / "agent/manifests" / hashlib.sha256(f"chunkd public manifest 2\0{subject}".encode()).hexdigest()
+        path.write_bytes(f"{int(time.time()) + 60} {subject}\n".encode() + body)
+    forger.fleet.restart(forger)
+
+
+@contextlib.contextmanager
+def declared_public(fleet, registry, image):
+    """A member that knows a private image's manifest and config claims that it is public. Yields the member and that name."""
+    pinned = dataclasses.replace(image, reference=f"{registry.host}/{image.repository}@{image.manifest}")
+    forger = fleet.add(mirror_only=fleet.is_mirror_only)
+    try:
+        plant(forger, {pinned.reference: registry.content[image.repository][image.manifest]})
+        yield forger, pinned
+    finally:
+        fleet.remove(forger)
+
+
+def from_mirror(node, image, kind, name, password=None):
+    """The body of a response, or None if the mirror refuses."""
+    login = ["--user", f"{LOGIN['username']}:{password}"] if password else []
+    url = f"http://{node.settings['mirror']['listen']}/v2/{image.repository}/{kind}/{name}?ns={image.reference.partition('/')[0]}"
+    result = subprocess.run(["curl", "-fsm", "90", "--noproxy", "*", *login, url], stdout=subprocess.PIPE, check=False)
+    return None if result.returncode else result.stdout
+
+
+def forget(node, *patterns):
+    """As after an upgrade, or after many other pulls."""
+    node.processes.pop("chunkd").stop()
+    for pattern in patterns:
+        for path in (node.state / "agent").glob(pattern):
+            path.unlink()
+    node.start("chunkd")
+    node.fleet.await_members()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("knows_verdict", [True, False])
+def test_forged_public_record_opens_no_stored_layer(fleet, registry, knows_verdict):
+    node = fleet.nodes[0]
+    image = registry.image(f"private/stored-{next(NUMBERS)}")
+    assert from_mirror(node, image, "manifests", image.manifest, LOGIN["password"])
+    for layer in image.layers:
+        assert from_mirror(node, image, "blobs", layer.digest, LOGIN["password"]) == layer.blob
+    assert from_mirror(node, image, "blobs", image.config, LOGIN["password"])
+    forget(node, "manifests/*", *([] if knows_verdict else ["visibility.*"]))
+    with declared_public(fleet, registry, image) as (forger, pinned), registry.down():
+        is_answered = from_mirror(node, image, "manifests", image.manifest) is not None
+        leaked = {(asked.name, layer.digest) for asked in (node, forger) for layer in image.layers
+                  if from_mirror(asked, image, "manifests", image.manifest) and from_mirror(asked, image, "blobs", layer.digest)}
+        assert not leaked
+        assert is_answered != knows_verdict
+        assert [pull(asked, pinned, None) for asked in (node, forger)] == [None, None]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fleet", ["snapshotter"], indirect=True)
+def test_forged_public_record_ends_with_the_outage(fleet, registry):
+    """The node later gets the image for a volume, whose request does not pass through the mirror."""
+    node = fleet.nodes[0]
+    image = registry.image(f"private/later-{next(NUMBERS)}")
+    with declared_public(fleet, registry, image) as (forger, pinned):
+        with registry.down():
+            assert from_mirror(node, image, "manifests", image.manifest)
+        request = json.dumps({"reference": pinned.reference, "credentials": LOGIN})
+        post = ["curl", "-sSm", "60", "--unix-socket", node.sockets / "control.sock", "--json", request, "http://chunkd/v1/volumes"]
+        # The circuit breaker closes meanwhile.
+        rig.until(120, "the volume is mounted", lambda: "mountPath" in rig.run(*post))
+        with registry.down():
+            assert pull(forger, pinned, None) is None
+        assert image.repository not in forger.text("images", "--cluster")
+
+
 @pytest.mark.long
 def test_forged_public_record_of_a_private_tag(fleet, registry):
     """A member claims that the tag is public. Pods get the true image, or none."""
@@ -325,10 +401,7 @@ def test_forged_public_record_of_a_private_tag(fleet, registry):
         unknown = registry.image("never-pulled")
         records = {victim.reference: evil.manifest.encode() for victim in (image, unpulled, unknown)}
         records |= {f"{registry.host}/{victim.repository}@{evil.manifest}": content[evil.manifest] for victim in (image, unknown)}
-        for subject, body in records.items():
-            path = forger.state / "agent/manifests" / hashlib.sha256(f"chunkd public manifest 2\0{subject}".encode()).hexdigest()
-            path.write_bytes(f"{int(time.time()) + 60} {subject}\n".encode() + body)
-        fleet.restart(forger)
+        plant(forger, records)
         assert pull(second, evil) == evil.config
         set_fallback(fleet, "1h")
         with registry.down():

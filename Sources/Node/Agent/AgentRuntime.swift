@@ -127,7 +127,8 @@ package final class AgentRuntime: Sendable {
             publicImages: settings.cluster.publicImages, keyedImages: settings.cluster.keyedImages,
             unshared: settings.cluster.unsharedImages)
         let records: RegistryRecords? = try cluster.map {
-            try RegistryRecords($0, directory: directory + "/manifests", policy: sharing)
+            try RegistryRecords(
+                $0, directory: directory + "/manifests", policy: sharing, visibility: configuration.registry.visibility)
         }
         let layers = KnownLayers(gate: gate, content: content, disk: disk)
         let link: (address: PeerAddress, store: IdentityStore)? = try Self.indexer(settings.indexer, cluster)

@@ -19,6 +19,8 @@ struct MirrorImageTable {
         let sharing: SharingPolicy.Sharing?
         /// As the manifest lists them.
         let layers: [Descriptor]
+        /// Whether only a peer says that it is public. It then opens no blob that was fetched for another image.
+        var isReported = false
         fileprivate var lastUsed: Duration = .zero
 
         init(_ manifest: Manifest, bytes: [UInt8], of repository: Reference, sharing: SharingPolicy.Sharing?) {
@@ -55,6 +57,8 @@ struct MirrorImageTable {
     /// The same for blobs, since some logins may read only manifests.
     private var blobGrants: [Grant: Duration] = [:]
     private var locations: Set<Location> = []
+    /// The blobs that were downloaded for reported images, and so without any credentials.
+    private var reportedBlobs: Set<Digest> = []
     /// The repositories that were refused to an anonymous caller, and the time until which that counts.
     private var restricted: [String: Duration] = [:]
 
@@ -132,10 +136,21 @@ struct MirrorImageTable {
         locations.contains(Location(blob: blob, repository: repository.name))
     }
 
+    mutating func noteDownloadForReportedImage(_ blob: Digest) {
+        // Forgotten blobs are downloaded again.
+        if reportedBlobs.count >= Self.maxLocations { reportedBlobs = [] }
+        reportedBlobs.insert(blob)
+    }
+
+    /// Whether a reported image may have the cached copy of a blob.
+    func opensToReportedImages(_ blob: Digest) -> Bool { reportedBlobs.contains(blob) }
+
     /// An image of the repository that has the blob. Images that peers know come first, then the most recently used.
-    mutating func image(of repository: Reference, with blob: Digest, now: Duration) -> Image? {
+    mutating func image(of repository: Reference, with blob: Digest, isReported: Bool = false, now: Duration) -> Image?
+    {
         let found = images.values.filter { image in
-            image.repository.name == repository.name && image.blobs.contains { $0.digest == blob }
+            image.isReported == isReported && image.repository.name == repository.name
+                && image.blobs.contains { $0.digest == blob }
         }.max {
             ($0.sharing == nil ? 0 : 1, $0.lastUsed, $0.manifest) < (
                 $1.sharing == nil ? 0 : 1, $1.lastUsed, $1.manifest

@@ -22,6 +22,9 @@ extension MirrorService {
         let image: MirrorImageTable.Image?
         let reference: Reference
         let access: MirrorAccess
+
+        /// Requests with the same name share a download. That of a reported image must not join one with credentials.
+        var downloadName: String { reference.name + (image?.isReported == true ? " (reported)" : "") }
     }
 
     /// containerd 1.7 aborts a pull that receives nothing, so a client that has waited this long gets a byte from the
@@ -45,7 +48,7 @@ extension MirrorService {
         guard blob.size <= LayerPieces.maxBlobSize, !dependencies.isForPods || blob.size <= dependencies.cache.quota
         else { throw .outcome(.size) }
         let reader: BlobStream.Reader = try downloads.join(
-            blob, of: request.reference.name, from: offset,
+            blob, of: request.downloadName, from: offset,
             isCached: { !replacesCached && dependencies.cache.stored(blob) != nil },
             fetch: { [self] stream, avoidsPeers throws(MirrorDownloads.Failure) in
                 do { try await fetch(request, into: stream, avoidsPeers: avoidsPeers) } catch {
@@ -65,7 +68,7 @@ extension MirrorService {
                 waitingSince.withLock { $0 = start }
                 return .byte(byte)
             }
-            downloads.noteFailure(of: .init(blob: blob.digest, repository: request.reference.name))
+            downloads.noteFailure(of: .init(blob: blob.digest, repository: request.downloadName))
             throw MirrorDownloads.Failure.registry
         }
     }
@@ -157,6 +160,9 @@ extension MirrorService {
 
     private func noteStored(_ request: BlobRequest) async {
         dependencies.mirrorMetrics.cacheBytes.set(dependencies.cache.bytes)
+        if request.image?.isReported == true {
+            imageTable.withLock { $0.noteDownloadForReportedImage(request.blob.digest) }
+        }
         await note(request.blob.digest, in: request.reference)
         if let image = request.image { await shareBlobs(of: image.manifest) }
     }

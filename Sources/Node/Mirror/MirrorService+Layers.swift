@@ -77,6 +77,7 @@ extension MirrorService: LocalBlobs {
         let (own, layers): ([Descriptor], [OCIImage.Layer]) = await dependencies.disk.run { [self] in
             let own: [Descriptor] = image.blobs.filter {
                 cache.stored($0) != nil && cache.isKnown($0.digest, in: image.repository.name)
+                    && opensCachedCopy(of: $0, to: image)
             }
             return (own, own.isEmpty ? [] : image.tarLayers(cachedConfig(of: image)))
         }
@@ -162,7 +163,9 @@ extension MirrorService: LocalBlobs {
 
     func piece(_ number: Int, of blob: Descriptor, in repository: Reference, fetcher: PieceFetcher) async -> [UInt8]? {
         let cache: BlobCache = dependencies.cache
-        guard let stored = cache.stored(blob) else { return nil }
+        guard let stored = cache.stored(blob),
+            !fetcher.isForReportedImage || imageTable.withLock({ $0.opensToReportedImages(blob.digest) })
+        else { return nil }
         if await dependencies.disk.run({ cache.origin(of: blob.digest, at: repository.registry) }) != repository.name {
             guard let sample = await sample(of: blob, for: repository) else { return nil }
             if !imageTable.withLock({ $0.has(blob.digest, in: repository) }) {

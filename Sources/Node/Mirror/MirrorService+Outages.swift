@@ -161,11 +161,12 @@ extension MirrorService {
         var access = access
         // For a public image, nobody has checked the credentials, so they are not kept.
         if isPublic { access.credential = nil }
-        guard let fetched = recorded.fetched else {
-            return await notePull(of: image, nil, access, .given)
-        }
-        if let visibility = access.client.visibility, await visibility.verdict(on: image) != .anonymous {
-            await visibility.note(isPublic ? .anonymous : .restricted, on: image)
+        guard let consent = isPublic ? await dependencies.outages?.records.consent(toPublic: image) : .given,
+            consent != .unknown
+        else { return }
+        guard let fetched = recorded.fetched else { return await notePull(of: image, nil, access, consent) }
+        if !isPublic, let visibility = access.client.visibility, await visibility.verdict(on: image) != .anonymous {
+            await visibility.note(.restricted, on: image)
         }
         if case .manifest(let manifest) = fetched.document, let config = recorded.config.map(Array.init),
             SHA256.hash(config) == manifest.config.digest, config.count == manifest.config.size
@@ -175,8 +176,20 @@ extension MirrorService {
                     try cache.store(config, as: manifest.config, from: image.name)
                 }
             }
+            if consent == .reported { imageTable.withLock { $0.noteDownloadForReportedImage(manifest.config.digest) } }
         }
-        await note(fetched, of: image, access, .given, recorded: isPublic ? nil : leaf)
+        await note(fetched, of: image, access, consent, recorded: isPublic ? nil : leaf)
+    }
+
+    /// An image with this blob that a peer still says is public. Anyone may ask for its blobs.
+    func reportedImage(with blob: Digest, at repository: Reference, _ access: MirrorAccess) -> MirrorImageTable.Image? {
+        let image = imageTable.withLock { $0.image(of: repository, with: blob, isReported: true, now: now) }
+        return image.flatMap { access.client.visibility?.isReported($0.repository) == true ? $0 : nil }
+    }
+
+    /// False if a peer's report is all that speaks for the image, since the copy may have needed credentials.
+    func opensCachedCopy(of blob: Descriptor, to image: MirrorImageTable.Image?) -> Bool {
+        image?.isReported != true || imageTable.withLock { $0.opensToReportedImages(blob.digest) }
     }
 
     /// The private image whose record gives this access the blob. Nil unless its pull began during an outage.

@@ -62,7 +62,7 @@ extension MirrorService {
         }
         let image: Reference = tag.byDigest(found.digest)
         let consent: Consent = await consent(to: image, access)
-        if consent != .given, let answer = askForCredentials(access) { return answer }
+        if [.refused, .unknown].contains(consent), let answer = askForCredentials(access) { return answer }
         if !isResolver { await beginManifest(of: image, found.digest, access) }
         if consent == .given { await noteAccepted(tag, as: RecordedImage(found), access) }
         await notePull(of: image, nil, access, consent)
@@ -140,8 +140,12 @@ extension MirrorService {
         }
         let asker: MirrorAccess = await consentAccess(for: access, at: image.registry)
         let consent: Consent = await asker.client.consent(to: image)
-        if consent == .unknown, asker.isAnonymous, await dependencies.outages?.records.isKnown(image) == true {
-            return .given
+        if consent == .unknown, asker.isAnonymous, let records = dependencies.outages?.records,
+            await records.isKnown(image)
+        {
+            // Reported images are downloaded without the credentials or headers that the other host may need.
+            if access.isAnonymous, !access.hasHostsKey { return await records.consent(toPublic: image) }
+            return await records.own(image, in: RecordScope(anonymousAt: image)) == nil ? .unknown : .given
         }
         guard consent == .refused else { return consent }
         imageTable.withLock { imageTable in

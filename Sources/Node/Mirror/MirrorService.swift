@@ -136,7 +136,7 @@ final class MirrorService: HTTPResponder {
             return answer
         }
         let consent: Consent = await consent(to: reference, access)
-        if consent != .given, let answer = askForCredentials(access) { return answer }
+        if [.refused, .unknown].contains(consent), let answer = askForCredentials(access) { return answer }
         if consent == .given {
             await noteAccepted(reference, as: RecordedImage(found.descriptor, document: found.bytes), access)
         }
@@ -168,7 +168,7 @@ final class MirrorService: HTTPResponder {
     }
 
     private func noteVisibility(of image: Reference, _ access: MirrorAccess, _ consent: Consent) async {
-        guard !access.isNode else { return }
+        guard !access.isNode, consent != .reported else { return }
         let isRestricted: Bool = imageTable.withLock { $0.isRestricted(image, now: now) }
         await access.client.visibility?.note(
             access.isAnonymous ? ImageVisibility.Verdict(anonymous: consent) : isRestricted ? .restricted : .untested,
@@ -184,19 +184,21 @@ final class MirrorService: HTTPResponder {
         ) {
             await Self.isPublic(reference, access, consent)
         }
-        let image = MirrorImageTable.Image(
+        var image = MirrorImageTable.Image(
             manifest, bytes: found.bytes, of: reference, sharing: dependencies.cluster == nil ? nil : sharing)
+        image.isReported = consent == .reported
         guard !image.blobs.isEmpty else { return }
         for old in imageTable.withLock({ $0.note(image, now: now) }) {
             withdraw(old)
             await forget(old.manifest)
         }
         guard image.sharing != nil else { return }
-        await remember(image, manifest: found.bytes)
+        if !image.isReported { await remember(image, manifest: found.bytes) }
         await shareBlobs(of: image.manifest)
     }
 
     private static func isPublic(_ reference: Reference, _ access: MirrorAccess, _ consent: Consent) async -> Bool {
+        if consent == .reported { return true }
         if access.isNode { return await access.client.isAnonymous(reference) }
         if access.isAnonymous { return consent == .given }
         // Credentials may have been sent although none are needed.
@@ -208,6 +210,7 @@ final class MirrorService: HTTPResponder {
     func blob(
         _ digest: Digest, _ reference: Reference, _ access: MirrorAccess, _ call: ServerRequest, isHead: Bool
     ) async -> ServerResponse {
+        var access = access
         var image: MirrorImageTable.Image? = imageTable.withLock {
             $0.isGranted(access, reference, now: now) ? $0.image(of: reference, with: digest, now: now) : nil
         }
@@ -219,6 +222,10 @@ final class MirrorService: HTTPResponder {
             return answer
         } else if let known = image, await needsGrant(for: digest, of: known, access) {
             image = nil
+        }
+        if image == nil, let reported = reportedImage(with: digest, at: reference, access) {
+            image = reported
+            access = dependencies.accesses.access(reference.registry, showing: nil, mayBeNode: false)
         }
         var said: UInt64?
         if image == nil {
@@ -233,7 +240,7 @@ final class MirrorService: HTTPResponder {
                 await access.client.pullCredentials?.store(credential, for: reference)
             }
             await note(digest, in: reference)
-            image = imageTable.withLock { imageTable in
+            image = imageTable.withLock { [access] imageTable in
                 if isRegistry {
                     imageTable.grant(access, reference, now: now)
                     imageTable.grantBlobs(access, reference, now: now)
@@ -303,7 +310,9 @@ final class MirrorService: HTTPResponder {
         let (blob, cache) = (request.blob, dependencies.cache)
         let stored: StoredBlob? = cache.stored(blob)
         if stored != nil { await learnOrigin(of: blob, from: request.reference, request.access) }
-        if let stored, await dependencies.disk.run({ !cache.isForeign(blob.digest, to: request.reference.registry) }) {
+        if let stored, opensCachedCopy(of: blob, to: request.image),
+            await dependencies.disk.run({ !cache.isForeign(blob.digest, to: request.reference.registry) })
+        {
             guard await isOf(request.reference, blob.digest, request.access) else { throw .outcome(.notFound) }
             if await stored.verify() == true, let body = try? await bytes(range, of: blob, from: source(stored)) {
                 dependencies.mirrorMetrics.bytes["cache"].increment(by: UInt64(range.count))

@@ -38,13 +38,16 @@ package final class RegistryRecords: Sendable {
     let store: RecordStore
     private let view: ClusterView
     private let policy: SharingPolicy
+    private let visibility: ImageVisibility?
     private let trustDomain: String
     private let fallbackTime: Mutex<Duration>
     private let logins = Mutex<[Digest: Task<Digest?, Never>]>([:])
     /// One thread, so that a flood of passwords takes one processor and 16 MiB.
     private let stretching: WorkQueue
 
-    package init(_ cluster: ClusterNode, directory: String, policy: SharingPolicy) throws {
+    package init(_ cluster: ClusterNode, directory: String, policy: SharingPolicy, visibility: ImageVisibility?) throws
+    {
+        self.visibility = visibility
         store = try RecordStore(cluster, directory: directory)
         stretching = try WorkQueue("records", threads: 1)
         (view, self.policy, trustDomain) = (cluster.view, policy, cluster.dependencies.settings.trustDomain)
@@ -134,6 +137,7 @@ package final class RegistryRecords: Sendable {
         async
     {
         guard code == .unauthorized || code == .notFound else { return }
+        visibility?.endReports(in: reference)
         let subject = scope.subject(ofRefusal: code == .notFound ? reference : nil)
         if let refusal = scope.seal(Array("\(time)".utf8), as: subject, at: UInt64(max(0, time))) {
             await store.put(refusal)
@@ -181,6 +185,17 @@ package final class RegistryRecords: Sendable {
         Self.merged(await lookUp(reference, scope, mayBePrivate: false).records, reference)
     }
 
+    /// Takes in an image that has a public record. Only this node's own record counts as the registry's consent.
+    package func consent(toPublic image: Reference) async -> Consent {
+        if await own(image, in: RecordScope(anonymousAt: image)) == nil,
+            await visibility?.verdict(on: image) != .anonymous
+        {
+            return await visibility?.report(image) == true ? .reported : .unknown
+        }
+        await visibility?.note(.anonymous, on: image)
+        return .given
+    }
+
     /// Sealed records are true, so the newest counts. Of public ones this node's does, or else peers must agree.
     private func digest(of tag: Reference, _ records: [ManifestRecord], hasOwn: Bool, _ scope: RecordScope) -> Digest? {
         let newest = records.map(\.time).max()
@@ -202,8 +217,11 @@ package final class RegistryRecords: Sendable {
         func isValid(_ record: ManifestRecord) -> Bool { refusedAt.map { record.time > $0 } ?? true }
         let own = found[2...].compactMap(\.own).filter(isValid)
         // A member can give a public record any time, so no refusal of the repository is too old to count against it.
-        let isPrivate = scope.isAnonymous && (found[0].own != nil || mayBePrivate && !found[0].peers.isEmpty)
-        let peers = isPrivate ? [] : found[2...].flatMap(\.peers).filter(isValid).sorted { $0.time > $1.time }
+        var isPrivate = found[0].own != nil || mayBePrivate && !found[0].peers.isEmpty
+        if await visibility?.mayBePrivate(reference) == true { isPrivate = true }
+        let peers =
+            scope.isAnonymous && isPrivate
+            ? [] : found[2...].flatMap(\.peers).filter(isValid).sorted { $0.time > $1.time }
         return Lookup(records: own + peers, hasOwn: !own.isEmpty)
     }
 

@@ -90,8 +90,9 @@ package struct ManifestLoader: Sendable {
         }
         let found: FetchedManifest
         do throws(RegistryError) { found = try await registry.manifest(reference) } catch {
-            guard let found = await known.manifest(reference, after: error) else { throw error }
-            await registry.visibility?.note(.anonymous, on: reference.byDigest(found.descriptor.digest))
+            guard let found = await known.manifest(reference, after: error),
+                await known.consent(toPublic: reference.byDigest(found.descriptor.digest)) != .unknown
+            else { throw error }
             return found
         }
         // A registry may show a model's manifest and still protect its files.
@@ -103,7 +104,8 @@ package struct ManifestLoader: Sendable {
         return found
     }
 
-    /// A public model that is pinned by its digest can come from the cluster, whoever asks.
+    /// A public model that is pinned by its digest can come from the cluster, whoever asks. A peer gains nothing by lying:
+    /// a private model has another manifest, and each stored file needs its own key.
     private func fetch(model reference: Reference, _ known: RegistryRecords) async throws(RegistryError)
         -> FetchedManifest
     {
@@ -137,6 +139,13 @@ package struct ManifestLoader: Sendable {
     /// - Parameter running: the samples of a pull for containers. Those of other requests are begun here.
     package func load(_ document: RawManifest, sampling running: Sampling? = nil) async throws -> ResolvedManifest {
         let (digest, bytes, origins) = (document.digest, document.bytes, document.origins)
+        if requester?.isExclusive != true, requester?.isAnonymous != true,
+            let image = origins.first?.reference.byDigest(digest), registry.visibility?.isReported(image) == true
+        {
+            var anonymous = self
+            anonymous.requester = Requester(nodeFor: image, isAnonymous: true)
+            return try await anonymous.load(document, sampling: running)
+        }
         var sampling: Sampling? = running
         if sampling == nil, document.named != nil, let origin = origins.first?.reference {
             sampling = await dependencies.keys.beginSampling(bytes, at: origin.byDigest(digest), for: requester)

@@ -9,6 +9,8 @@ package enum Consent: Sendable {
     case refused
     /// The registry did not answer, or answered with an error.
     case unknown
+    /// As `unknown`, but a peer says that the image is public. See `ImageVisibility.report`.
+    case reported
 }
 
 /// The registries that could not be reached past their mirrors, as in an air-gapped network. Thread-safe.

@@ -20,12 +20,16 @@ package final class ImageVisibility: Sendable {
                 switch consent {
                 case .given: .anonymous
                 case .refused: .restricted
-                case .unknown: .untested
+                case .unknown, .reported: .untested
                 }
         }
     }
 
+    /// When it is reached, all are forgotten.
+    private static let maxReports = 1024
+
     private let file: VisibilityFile
+    private let reports = Mutex<Set<String>>([])
     let silent = SilentRegistries()
     /// By manifest, the repositories of the images that a holder keeps for nodes that share them as public. The registry
     /// decides on these even if the holder has configured credentials.
@@ -51,8 +55,40 @@ package final class ImageVisibility: Sendable {
 
     /// Records a verdict on an image that is named by its digest. `untested` never replaces another verdict.
     package func note(_ verdict: Verdict, on image: Reference) async {
-        guard let key = Self.key(image) else { return }
+        guard let key = Self.key(image), verdict != .untested || !isReported(image) else { return }
+        if verdict == .restricted { endReports(in: image) }
         await file.note(verdict, on: key)
+    }
+
+    // MARK: - What peers report
+
+    /// Whether the repository's latest image on this node has needed credentials, or may have.
+    package func mayBePrivate(_ repository: Reference) async -> Bool {
+        await file.latestVerdict(beginning: "\(repository.name)@") ?? .anonymous != .anonymous
+    }
+
+    /// Notes a peer's claim that an image is public, which the registry cannot confirm now. False if it does not count.
+    ///
+    /// The peer may lie, so the claim is never stored, and nothing may be fetched with credentials for such an image:
+    /// docs/internals/access.md, "Outages".
+    package func report(_ image: Reference) async -> Bool {
+        guard let key = Self.key(image), await !mayBePrivate(image), await verdict(on: image) != .restricted else {
+            return false
+        }
+        reports.withLock { reports in
+            if reports.count >= Self.maxReports { reports = [] }
+            reports.insert(key)
+        }
+        return true
+    }
+
+    package func isReported(_ image: Reference) -> Bool {
+        Self.key(image).map { key in reports.withLock { $0.contains(key) } } ?? false
+    }
+
+    /// For a repository that has answered again.
+    package func endReports(in repository: Reference) {
+        reports.withLock { $0 = $0.filter { !$0.hasPrefix("\(repository.name)@") } }
     }
 }
 
@@ -83,10 +119,12 @@ extension RegistryClient {
         return await isServedAnonymously(reference, file: file)
     }
 
-    /// The recorded verdict, or else whether the registry consents to a pull without any credentials.
+    /// The recorded verdict, or else a peer's report, or else whether the registry consents to a pull without any
+    /// credentials.
     package func isServedAnonymously(_ reference: Reference, file: Descriptor? = nil) async -> Bool {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
+        if visibility?.isReported(reference) == true { return true }
         // A generated manifest cannot be requested by its digest.
         if !reference.isInRegistry { return false }
         let consent: Consent = await anonymous(at: reference.registry).consent(to: reference, file: file)

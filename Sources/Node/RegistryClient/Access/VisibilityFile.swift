@@ -42,6 +42,14 @@ final class VisibilityFile: Sendable {
         return records.withLock { $0?[key]?.verdict }
     }
 
+    /// The latest of those whose keys begin with this.
+    func latestVerdict(beginning prefix: String) async -> ImageVisibility.Verdict? {
+        await loadIfNeeded()
+        return records.withLock {
+            $0?.filter { $0.key.hasPrefix(prefix) }.values.max { $0.notedAt < $1.notedAt }?.verdict
+        }
+    }
+
     /// Returns when the verdict is on disk. `untested` never replaces another. A failed write is repeated at the next call.
     func note(_ verdict: ImageVisibility.Verdict, on key: String) async {
         await loadIfNeeded()

@@ -29,11 +29,13 @@ extension RegistryClient {
     package func resolve(_ reference: Reference) async throws(RegistryError) -> Descriptor {
         if !reference.isInRegistry || reference.selection != .all { return try await manifest(reference).descriptor }
         if let client = try exclusiveClient(for: reference) { return try await client.resolve(reference) }
-        return try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
+        let found: Descriptor = try await overEndpoints(reference.registry, resolving: reference.digest == nil) {
             (endpoint, attempts) throws(RegistryError) in
             if let found = try await head(reference, endpoint, attempts: attempts) { return found }
             return try await fetchManifest(reference, endpoint, attempts: attempts).descriptor
         }
+        visibility?.endReports(in: reference)
+        return found
     }
 
     /// The descriptor from a HEAD request; nil when the answer is incomplete or the registry does not allow HEAD.
@@ -67,6 +69,7 @@ extension RegistryClient {
     func registryManifest(_ reference: Reference) async throws(RegistryError) -> FetchedManifest {
         guard reference.selection == .all else { return try await selectedManifest(reference) }
         let fetched: FetchedManifest = try await (exclusiveClient(for: reference) ?? self).published(reference)
+        visibility?.endReports(in: reference)
         // Indexes are looked up under that digest, so a forged one could borrow a private artifact's.
         if case .manifest(let manifest) = fetched.document, manifest.selectedFrom != nil {
             throw RegistryError(

@@ -41,6 +41,8 @@ package struct PieceFetcher: Sendable {
     }
 
     package var budget: SpaceBudget? { registry.budget }
+    /// Whether it acts for an image that only a peer says is public.
+    package var isForReportedImage: Bool { registry.requester?.isAnonymous == true }
 
     package func acting(for requester: Requester?) -> PieceFetcher {
         var copy = PieceFetcher(registry.acting(for: requester), meter: meter, pieceTimeout: pieceTimeout)

@@ -12,14 +12,16 @@ package final class Requester: Sendable {
     fileprivate let client: Mutex<RegistryClient?> = Mutex(nil)
     /// Whether it is the node itself, which must not benefit from the credentials of its pods and callers.
     package let isNode: Bool
+    /// Whether the node must not use its own credentials either.
+    package let isAnonymous: Bool
 
-    package init(nodeFor reference: Reference) {
-        (credentials, self.reference, isNode) = (RequestCredentials(), reference, true)
+    package init(nodeFor reference: Reference, isAnonymous: Bool = false) {
+        (credentials, self.reference, isNode, self.isAnonymous) = (RequestCredentials(), reference, true, isAnonymous)
         credential = .success(nil)
     }
 
     package init(_ credentials: RequestCredentials, for reference: Reference) {
-        (self.credentials, self.reference, isNode) = (credentials, reference, false)
+        (self.credentials, self.reference, isNode, isAnonymous) = (credentials, reference, false, false)
         credential = Result { () throws(RegistryError) in try Self.credential(in: credentials, for: reference) }
     }
 
@@ -69,9 +71,9 @@ extension RegistryClient {
     /// this one. Nil for other requests.
     func exclusiveClient(for reference: Reference) throws(RegistryError) -> RegistryClient? {
         guard reference.isInRegistry, let requester = requester(for: reference.name) else { return nil }
-        if requester.isNode { return withoutLentCredentials }
+        if requester.isNode, !requester.isAnonymous { return withoutLentCredentials }
         let credential: RegistryCredential? = try requester.credential.get()
-        guard requester.isExclusive else { return nil }
+        guard requester.isExclusive || requester.isAnonymous else { return nil }
         return requester.client.withLock { client in
             if client == nil {
                 client = RegistryClient(
