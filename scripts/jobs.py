@@ -66,6 +66,7 @@ FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_conne
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
 SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap takes_over_earlier stands_by"
+SLOW_INSTALLER += " removes_by_hand"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"

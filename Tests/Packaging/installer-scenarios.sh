@@ -2,7 +2,7 @@
 # The scenarios of check-installer. Each begins and ends with a node that lacks chunkd.
 # shellcheck disable=SC2034
 scenarios=(refuses rolls_back adopts labels_namespace outlasts_chunksnap purges survives_kills_and_boots uses_node_image takes_over refuses_old_release
-    takes_over_earlier keeps_link_counts stands_by embeds)
+    takes_over_earlier keeps_link_counts stands_by removes_by_hand embeds)
 
 file=$root/etc/containerd/config.toml cri='plugins."io.containerd.grpc.v1.cri"'
 address=/run/containerd/containerd.sock
@@ -405,6 +405,18 @@ uses_node_image() {
     rm -r "$root/etc/containerd/certs.d"
     removes
     restart
+}
+
+# The timer has found the lease renewed. That must not hold up an administrator.
+removes_by_hand() {
+    has_declined() { on journalctl -o cat --since "@$began" | grep 'a pod has renewed the lease' >/dev/null; }
+    local began=$EPOCHSECONDS
+    installs LEASE_SECONDS=30
+    on touch -d '1 hour' /run/chunkgate-host/lease
+    await has_declined
+    is_default || fail "the timer has ignored the lease"
+    removes
+    restarts 2 "an installation and its removal"
 }
 
 # Not a test: writes what this release installs on a node with two images to ARCHIVE. See Tests/Releases/README.md.

@@ -87,8 +87,11 @@ package enum Units {
     package static let settler = "chunkd-settle.service"
     package static let remover = "chunkgate-remove.service"
     package static let lease = "chunkgate-remove.timer"
+    package static let expiry: String = "chunkgate-expire.service"
     package static let standby: String = "chunkd-standby.service"
     package static let standbyMonitor: String = "chunkd-standby-monitor.service"
 
-    package static let all = [gate, snapshotter, driver, watchdog, settler, remover, lease, standby, standbyMonitor]
+    package static let all = [
+        gate, snapshotter, driver, watchdog, settler, remover, lease, expiry, standby, standbyMonitor,
+    ]
 }

@@ -121,6 +121,7 @@ enum Installation {
         if let gateOptions { draft.write(paths.gateOptions, "OPTIONS=\(gateOptions)\n") }
         draft.write(paths.settings, draft.desired.stored)
         draft.write(Paths.unit(Units.remover), files.remover)
+        draft.write(Paths.unit(Units.expiry), files.expiry)
         if draft.desired.isDefault { draft.write(Paths.unit(Units.settler), files.settler) }
         // The timer of an earlier lease would end at once when it is read again with 0 seconds, and at every boot.
         if draft.desired.leaseSeconds == 0 { draft.disable(Units.lease) }

@@ -57,7 +57,7 @@ enum Removal {
         let unfinished = data + programs + [paths.settings, paths.containerd, paths.wasDefault, paths.driverOptions]
         draft.add(.remove(data + unfinished.map { $0 + ".new" } + [desired.runDirectory, Paths.applied, Paths.notes]))
         // Last and at once: without these, nothing would try again.
-        let timer = [Paths.enabling(Units.lease), Paths.unit(Units.lease), Paths.unit(Units.remover)]
+        let timer = [Paths.enabling(Units.lease)] + [Units.lease, Units.expiry, Units.remover].map(Paths.unit)
         draft.add(.remove(timer + programs + [paths.settings]))
         draft.add(.removeIfEmpty(paths.directory + "/bin"), .removeIfEmpty(paths.directory))
         draft.add(.removeIfEmpty(Paths.enabling(Units.lease).parentDirectory))

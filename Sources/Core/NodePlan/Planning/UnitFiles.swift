@@ -90,10 +90,24 @@ struct UnitFiles {
     var remover: String {
         """
         [Unit]
-        Description=Removes chunkgate, which no pod of this node has asked for any more
+        Description=Removes chunkd from this node
         [Service]
         Type=oneshot
         ExecStart=/bin/sh \(paths.program("chunkgate-host")) remove \(paths.settings)
+
+        """
+    }
+
+    /// The timer has a unit of its own, since systemd does not reliably tell a unit who has started it.
+    var expiry: String {
+        """
+        [Unit]
+        Description=Removes chunkd from this node, unless a pod has renewed the lease
+        After=\(Units.remover)
+        ConditionPathExists=\(paths.settings)
+        [Service]
+        Type=oneshot
+        ExecStart=/bin/sh \(paths.program("chunkgate-host")) expire \(paths.settings)
 
         """
     }
@@ -103,6 +117,7 @@ struct UnitFiles {
         [Unit]
         Description=Lease of chunkgate: a pod renews it
         [Timer]
+        Unit=\(Units.expiry)
         OnActiveSec=\(desired.leaseSeconds)
         OnUnitInactiveSec=\(min(desired.leaseSeconds, 300))
         AccuracySec=1s

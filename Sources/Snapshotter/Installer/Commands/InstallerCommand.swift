@@ -16,6 +16,7 @@ package enum InstallerCommand {
         On the node:
           settle SETTINGS          after a start of containerd: adopts images, or undoes settings that fail
           remove SETTINGS          stops the gate, and removes all that install made
+          expire SETTINGS          the same, unless a pod has renewed the lease
           standby SETTINGS SOCKET  starts an agent on the node if no pod serves the control socket
           repair OPTION…           without the chart: repairs lost state; takes chunkctl snapshot-options
           config dump COMMAND…     prints the configuration of containerd's COMMAND, with its drop-ins and defaults
@@ -80,8 +81,8 @@ package enum InstallerCommand {
             }
             try await install(inPod(.prepareImage))
         case ("settle", 1): try await onNode(.settle, settings: rest[0])
-        // systemd sets TRIGGER_UNIT (since 252) when the timer started this, and not for an administrator.
-        case ("remove", 1): try await onNode(.remove(byTimer: variables["TRIGGER_UNIT"] != nil), settings: rest[0])
+        case ("remove", 1): try await onNode(.remove(byTimer: false), settings: rest[0])
+        case ("expire", 1): try await onNode(.remove(byTimer: true), settings: rest[0])
         case ("standby", 2):
             try await Standby(stored(.settle, in: rest[0]), files: NodeFiles(root: "")).monitor(controlSocket: rest[1])
         case ("repair", 1...):
