@@ -174,7 +174,7 @@ import Testing
             pull.end()
             return Fixture(expected: pieces) { node.cluster.partTable.remove(pull.parts.id, of: pull) }
         case .keptLayer, .keptInIndex:
-            let kept: ContainerdBlobs = try keep(bytes, on: node, inIndex: kind == .keptInIndex)
+            let kept: ContainerdBlobs = try await keep(bytes, on: node, inIndex: kind == .keptInIndex)
             // An unreadable list is not an empty one.
             unlink(node.directory + "/list")
             try #require(mknod(node.directory + "/list", S_IFSOCK | 0o600, 0) == 0)
@@ -233,8 +233,8 @@ import Testing
         }
     }
 
-    /// Writes an image with this layer as containerd would, and shares it.
-    private func keep(_ layer: [UInt8], on node: PullRig, inIndex: Bool) throws -> ContainerdBlobs {
+    /// Writes an image with this layer as containerd would, and shares it. Its list comes after the start.
+    private func keep(_ layer: [UInt8], on node: PullRig, inIndex: Bool) async throws -> ContainerdBlobs {
         func store(_ bytes: [UInt8], as type: String) throws -> Descriptor {
             let digest = SHA256.hash(bytes)
             try Directory.replaceFile("\(node.directory)/\(digest.hex)", bytes)
@@ -247,11 +247,13 @@ import Testing
         let absent = Descriptor(mediaType: MediaTypes.ociManifest, digest: SHA256.hash([1]), size: 1)
         let index = try store(try OCIJSON.encode(ImageIndex(manifests: [absent, own])), as: MediaTypes.ociIndex)
         let digest: Digest = inIndex ? index.digest : own.digest
-        try Directory.replaceFile(node.directory + "/list", Array("registry.example/app \(digest)\n".utf8))
         let kept = ContainerdBlobs(
             list: node.directory + "/list", directory: node.directory, cluster: node.cluster, policy: SharingPolicy(),
             work: node.puller.work, logger: node.cluster.view.logger)
-        kept.scan()
+        async let restored: Void = kept.restore(awaitingList: .seconds(60))
+        try await Task.sleep(for: .milliseconds(100))
+        try Directory.replaceFile(node.directory + "/list", Array("registry.example/app \(digest)\n".utf8))
+        await restored
         return kept
     }
 }

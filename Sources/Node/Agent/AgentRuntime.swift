@@ -316,7 +316,8 @@ package final class AgentRuntime: Sendable {
 
     private func shareStoredBlobs() async {
         await mirror?.waitUntilRestored()
-        await containerdBlobs?.restore()
+        // In a mirror-only pod, the container that writes the list starts after the agent's.
+        await containerdBlobs?.restore(awaitingList: gate.isAbsent ? .seconds(10) : .zero)
         await cluster?.endRestoring(.blobs)
     }
 

@@ -151,7 +151,7 @@ spec:
             {{- if and $is.isDefault $is.peers }}
             - {name: CONTAINERD_IMAGES, value: /etc/chunkd/node/images}
             {{- end }}
-            {{- if and $isMirror $hasBlobs }}
+            {{- if and $isMirror $hasBlobs $is.labelsFromNode }}
             - {name: CONTAINERD_IMAGES, value: /run/labels/images}
             {{- end }}
             {{- if $hasBlobs }}

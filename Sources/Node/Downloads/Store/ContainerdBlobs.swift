@@ -20,7 +20,8 @@ package final class ContainerdBlobs: StoredParts.Store {
         var layers: [Digest: StoredBlob] = [:]
         /// The names under which they are announced.
         var ids: Set<WireID> = []
-        var nextScan: ContinuousClock.Instant = .now
+        /// Nil before `restore`, and during a scan.
+        var nextScan: ContinuousClock.Instant?
     }
 
     /// The repositories that list each layer, by its digest and its diff ID.
@@ -51,13 +52,19 @@ package final class ContainerdBlobs: StoredParts.Store {
     /// Now and then, reads the list if it has changed, and withdraws the layers that containerd has removed.
     package func maintain() { work.post { [self] in scanIfDue() } }
 
-    /// The first scan, unless `maintain` has begun it.
-    package func restore() async { await work.run { [self] in scanIfDue() } }
+    /// The first scan.
+    /// - Parameter timeout: limit of the wait for a list that another container has yet to write.
+    package func restore(awaitingList timeout: Duration) async {
+        let end: ContinuousClock.Instant = .now + timeout
+        while FileStamp(path: listPath) == nil, .now < end, (try? await Task.sleep(for: .milliseconds(50))) != nil {}
+        await work.run { [self] in scan() }
+        state.withLock { $0.nextScan = .now + Self.scanInterval }
+    }
 
     private func scanIfDue() {
         let isDue: Bool = state.withLock { state in
-            guard .now >= state.nextScan else { return false }
-            state.nextScan = .now + .seconds(3600)
+            guard let next = state.nextScan, .now >= next else { return false }
+            state.nextScan = nil
             return true
         }
         guard isDue else { return }
