@@ -110,6 +110,14 @@ def check_notes() -> None:
     text = notes("--set=retain.size=1Gi,retain.nodes.label=pool")
     expect(text.startswith("chunkd ") and "not use chunkd" not in text, "the notes overlook the snapshotter")
     expect("retain.nodes.values is empty" in text, "the notes do not say that every node is a holder")
+    expect("on every node." in text, "the notes take the default selector for a pool")
+    with api_server() as server:
+        for label, is_empty in [("a", False), ("b", True)]:
+            APIServer.nodes = [node({"pool": label})]
+            text = notes("--set=nodeSelector.pool=a", "--dry-run=server", "--kube-apiserver", server, "--disable-openapi-validation")
+            expect("on the nodes with pool=a." in text, "the notes overlook nodeSelector")
+            expect(("No node has the labels" in text) == is_empty, f"the notes are wrong about a node with pool={label}")
+    APIServer.nodes = []
 
 
 def check_both_pools() -> None:

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from helm import CHART, NODES, APIServer, Objects, api_server, expect, hook_events, pods_on, render, template
+from helm import CHART, NODES, APIServer, Objects, api_server, expect, hook_events, pods_on, render, runs_on, template
 
 EVENTS = {"pre-upgrade", "pre-rollback", "post-upgrade", "post-rollback", "pre-delete", "test"}
 ISSUER = ("Deployment", "chunkd-issuer")
@@ -63,6 +63,12 @@ def check_placement(server: str) -> None:
             expect(found == [wanted[index] for index in cluster], f"installed with {values}, {present} get {found} agents")
 
 
+def check_empty_pool() -> None:
+    """With a mistyped label, or a pool that has lost its nodes, the release can still be uninstalled."""
+    job = render(None, CHART, *WITH_HOOKS, "--set=nodeSelector.pool=none")["Job", "chunkd-leave"]
+    expect(runs_on(job["spec"]["template"]["spec"], NODES["a worker"]), "the uninstaller needs a node of the pool")
+
+
 def check_oldest_kubernetes() -> None:
     """The issuer refuses every token of Kubernetes 1.29."""
     for options in [(), ("--set", "containerd.defaultSnapshotter=true")]:
@@ -78,6 +84,7 @@ def main() -> None:
     with api_server() as server:
         check_hooks(server)
         check_placement(server)
+    check_empty_pool()
     check_oldest_kubernetes()
 
 

@@ -6,6 +6,7 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- if not (hasKey .Values "_cluster") -}}
 {{- $nodes := lookup "v1" "Node" "" "" -}}
 {{- $isOpen := false -}}
+{{- $selectsNode := false -}}
 {{- $otherArchitectures := dict -}}
 {{- $taints := dict -}}
 {{- $distributions := dict -}}
@@ -16,6 +17,12 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- /* Both can also use a containerd of the system. */ -}}
 {{- $_ := set $distributions (ternary $distribution "" (contains "-k3s" $runtime)) true -}}
 {{- end -}}
+{{- $labels := .metadata.labels | default dict -}}
+{{- $isSelected := true -}}
+{{- range $key, $value := $.Values.nodeSelector -}}
+{{- $isSelected = and $isSelected (hasKey $labels $key) (eq (get $labels $key) (toString $value)) -}}
+{{- end -}}
+{{- $selectsNode = or $selectsNode $isSelected -}}
 {{- range .spec.taints -}}
 {{- $_ := set $taints .key true -}}
 {{- end -}}
@@ -23,7 +30,7 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- if ne $architecture "amd64" -}}
 {{- $_ := set $otherArchitectures (.metadata.name | default "") $architecture -}}
 {{- end -}}
-{{- $isControlPlane := hasKey (.metadata.labels | default dict) "node-role.kubernetes.io/control-plane" -}}
+{{- $isControlPlane := hasKey $labels "node-role.kubernetes.io/control-plane" -}}
 {{- if and $isControlPlane (not (contains "node-role.kubernetes.io/" (toJson .spec.taints))) -}}
 {{- $isOpen = true -}}
 {{- end -}}
@@ -39,7 +46,8 @@ The nodes are listed once; the result is kept in .Values, which all templates sh
 {{- end -}}
 {{- end -}}
 {{- end -}}
-{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "hasSchedulableControlPlane" $isOpen "taints" (keys $taints | sortAlpha)
+{{- $_ := set .Values "_cluster" (dict "isVisible" (not (empty $nodes)) "selectsNode" $selectsNode "hasSchedulableControlPlane" $isOpen
+    "taints" (keys $taints | sortAlpha)
     "embeddedContainerd" (ternary (keys $distributions | join "") "" (eq (len $distributions) 1))
     "architectures" (values $otherArchitectures | uniq | sortAlpha) "architecturesInUse" (uniq $inUse)) -}}
 {{- end -}}

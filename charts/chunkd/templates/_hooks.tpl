@@ -38,6 +38,22 @@ affinity:
         podAffinityTerm: {topologyKey: kubernetes.io/hostname, labelSelector: {matchLabels: {{ fromYaml .labels | toJson }}}}
 {{- end -}}
 
+{{/* The placement of the uninstaller, as a section of the values. It only prefers the agents' nodes, since there may be none. */}}
+{{- define "chunkd.leavePlacement" -}}
+nodeSelector: {}
+{{- with .Values.nodeSelector }}
+affinity:
+  nodeAffinity:
+    preferredDuringSchedulingIgnoredDuringExecution:
+      - weight: 100
+        preference:
+          matchExpressions:
+            {{- range $key, $value := . }}
+            - {key: {{ quote $key }}, operator: In, values: [{{ quote $value }}]}
+            {{- end }}
+{{- end }}
+{{- end -}}
+
 {{/* A Job that runs chart-hook, and its permissions. Argument: root, action and events. */}}
 {{- define "chunkd.hookJob" }}
 {{- $root := .root }}
@@ -50,7 +66,7 @@ affinity:
 {{- $isUpgrade := ne $action "leave" }}
 {{- $announces := and (eq $action "unblock") (not $root.Values.mirrorOnly) }}
 {{- $hasSuccessPolicy := semverCompare ">=1.31.0-0" $root.Capabilities.KubeVersion.Version }}
-{{- $placement := ternary (include "chunkd.hookPlacement" (dict "root" $root "labels" $labels) | fromYaml) dict $isUpgrade }}
+{{- $placement := ternary (include "chunkd.hookPlacement" (dict "root" $root "labels" $labels)) (include "chunkd.leavePlacement" $root) $isUpgrade | fromYaml }}
 {{- $agents := list $name }}
 {{- $pulls := list (print $name "-pull") }}
 {{- if include "chunkd.separatesControlPlane" $root }}
