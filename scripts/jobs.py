@@ -64,6 +64,8 @@ SLOW_SCENARIOS = {
 FAST_PEERS = "Tests/System/test_peers.py::test_{late_certificate,forgotten_connections}"
 # containerd 2.1 ignores the test's progress timeout, so both sides wait for 90 s. `make test` has test_silent_index.
 SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
+# It checks the engine that `auto` chooses. With another one it would be skipped, which fails in CI.
+AUTO_ENGINE = "Tests/System/layers/test_plain_host.py::test_killed_gate_gives_no_zeros"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over.
 SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap takes_over_earlier stands_by"
 SLOW_INSTALLER += " removes_by_hand"
@@ -175,7 +177,8 @@ LONG = [
     Job("many-images", 300, "Tests/Chaos/many-images", ROOT),
     Job("layers", 300, f"{PYTEST}/layers/test_same_files.py --stacks 300", ROOT),
     Job("layers-1.7", 150, f"{PYTEST}/layers --stacks 100 --containerd 1.7", ROOT),
-    *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100", ROOT) for engine in OLDER_ENGINES),
+    *(Job(f"engine-{engine}-layers", 150, f"CHUNKD_ENGINE={engine} {PYTEST}/layers --stacks 100 --deselect={AUTO_ENGINE}", ROOT)
+      for engine in OLDER_ENGINES),
     Job("agent-outages-1.7", 120, f"{PYTEST}/agent_outages --containerd 1.7", ROOT, waits=True),
     Job("installer-1.7", 200, f"Tests/Packaging/check-installer {PROGRAMS} 1.7", ROOT),
     Job("registry-outages-long", 600, f"{PYTEST}/test_registry_outages.py -m long", ROOT, waits=True),

@@ -345,7 +345,8 @@ address = "/run/chunkd/snapshotter.sock"
         fails("no image", *fetch, "nothing")
         succeeds(*fetch, app.name)
         collect_garbage()
-        succeeds(*ctr, "images", "export", "/t/export.tar", app.name)
+        # Without --local, ctr 2 sometimes closes the file before the end of the stream, also without chunkd.
+        succeeds(*ctr, "images", "export", "--local", "/t/export.tar", app.name)
         app.check_archive("/t/export.tar")
         assert "downloading" not in succeeds(*fetch, "--all")
         cri("RemoveImage", app)
