@@ -407,13 +407,14 @@ uses_node_image() {
     restart
 }
 
+# has_declined SINCE
+has_declined() { on journalctl -o cat --since "@$1" | grep 'a pod has renewed the lease' >/dev/null; }
 # The timer has found the lease renewed. That must not hold up an administrator.
 removes_by_hand() {
-    has_declined() { on journalctl -o cat --since "@$began" | grep 'a pod has renewed the lease' >/dev/null; }
     local began=$EPOCHSECONDS
     installs LEASE_SECONDS=30
     on touch -d '1 hour' /run/chunkgate-host/lease
-    await has_declined
+    await has_declined "$began"
     is_default || fail "the timer has ignored the lease"
     removes
     restarts 2 "an installation and its removal"
