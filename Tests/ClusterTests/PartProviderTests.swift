@@ -251,6 +251,7 @@ import Testing
             list: node.directory + "/list", directory: node.directory, cluster: node.cluster, policy: SharingPolicy(),
             work: node.puller.work, logger: node.cluster.view.logger)
         async let restored: Void = kept.restore(awaitingList: .seconds(60))
+        // A scan that does not wait would be over by then.
         try await Task.sleep(for: .milliseconds(100))
         try Directory.replaceFile(node.directory + "/list", Array("registry.example/app \(digest)\n".utf8))
         await restored
