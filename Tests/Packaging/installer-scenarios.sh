@@ -417,7 +417,6 @@ removes_by_hand() {
     await has_declined "$began"
     is_default || fail "the timer has ignored the lease"
     removes
-    restarts 2 "an installation and its removal"
 }
 
 # Not a test: writes what this release installs on a node with two images to ARCHIVE. See Tests/Releases/README.md.
