@@ -142,6 +142,8 @@ class BucketCluster(Cluster):
 def measure(bench: Bench, is_minio: bool = False) -> None:
     with BucketCluster(NODES, prepare("store", "loaders", "rivals")) as cluster:
         cluster.start(is_minio)
+        # The three sides need 13 minutes for eight nodes, which the link decides, so only the first round has them.
+        has_eight = bench.round == 0
         alone, together = (cluster.publish(name, SIZE, SHARDS) for name in ("alone", "together"))
         cluster.script("scenarios/rate", cluster.place.number, "1gbit")
         first, later = cluster.nodes[:1], cluster.nodes[1:2]
@@ -150,13 +152,14 @@ def measure(bench: Bench, is_minio: bool = False) -> None:
         ours |= {"second pod": cluster.with_chunkd(alone, first), "later": cluster.with_chunkd(alone, later)}
         for node in first + later:
             node.clear()
-        ours["eight"] = cluster.with_chunkd(together, cluster.nodes)
-        for node in cluster.nodes:
-            node.clear()
+        if has_eight:
+            ours["eight"] = cluster.with_chunkd(together, cluster.nodes)
+            for node in cluster.nodes:
+                node.clear()
         for name, code in (("kserve", KSERVE), ("runai", RUNAI)):
-            one, eight = (cluster.with_rival(name, code, together, nodes) for nodes in (first, cluster.nodes))
+            one = cluster.with_rival(name, code, together, first)
             for case, run in ours.items():
-                bench.record(f"{case} {name}", run, eight if case == "eight" else one)
+                bench.record(f"{case} {name}", run, cluster.with_rival(name, code, together, cluster.nodes) if case == "eight" else one)
 
 
 def slow_down(bench: Bench) -> None:

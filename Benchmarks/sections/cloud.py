@@ -208,10 +208,9 @@ def measure(case: CloudCase, engine: str, bench: Bench) -> None:
     if case.is_ordinary:
         results |= {name: without_indexer(bench, case, engine, name) for name in ("alone", "indexed")}
         bench.record("together", together(bench, case, engine, bench.round), together(bench, case, None, bench.round))
-    # No ratio depends on the default configuration, which takes the longest, so only the first round has it.
-    sides = [baseline(bench, case, "erofs", bench.round), baseline(bench, case, "overlayfs", 0) if bench.round == 0 else None]
+    sides = [baseline(bench, case, snapshotter, bench.round) for snapshotter in ("erofs", "overlayfs")]
     for name, run in results.items():
-        fastest, default = (side and comparable(name, side) for side in sides)
+        fastest, default = (comparable(name, side) for side in sides)
         bench.samples.setdefault(name, []).append({"chunkd": run, "baseline": fastest, "default": default})
 
 
