@@ -71,9 +71,11 @@ package struct StartWait: Sendable {
         round = latest
         let blobs: [Int] = measured
         let total: Double = blobs.reduce(0) { $0 + latest.needs[$1].bytes }
+        let roundSeconds: Double = Self.roundTime / .seconds(1)
+        let limitSeconds: Double = Self.limit / .seconds(1)
         let fraction: Double =
             prediction.isFinite
-            ? (Self.roundTime / .seconds(1)) / max(prediction, Self.limit / .seconds(1))
+            ? roundSeconds / max(prediction, limitSeconds)
             : max(Self.firstFraction, Double(LinkMeter.probeBytes) / total)
         return latest.needs.indices.map { blobs.contains($0) ? latest.needs[$0].bytes * fraction : 0 }
     }
