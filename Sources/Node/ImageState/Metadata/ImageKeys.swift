@@ -16,10 +16,12 @@ package struct ImageKeys: Sendable {
         package var table: ImageTable?
         /// The tar layers of joined images by their compressed digests, since sampling begins before the config is known.
         fileprivate var pairs: [Digest: LayerPair] = [:]
+        /// The number of `pairs` after those of removed layers were last dropped.
+        fileprivate var pairsInUse: Int = 0
     }
 
-    /// When it is reached, all are forgotten. That costs samples.
-    private static let maxPairs: Int = 1 << 16
+    /// Fewer pairs of removed layers are not worth a pass over all images.
+    private static let sparePairs: Int = 128
 
     let node: ImageDependencies
 
@@ -207,8 +209,10 @@ package struct ImageKeys: Sendable {
 
     /// Records the key with which an image joins its peers, so that a restart needs no credentials.
     package func keep(_ key: ImageKey, of manifest: ResolvedManifest) async {
+        if node.keyMemory.withLock({ $0.pairs.count > 2 * $0.pairsInUse + Self.sparePairs }) {
+            await dropPairsOfRemovedLayers()
+        }
         node.keyMemory.withLock { memory in
-            if memory.pairs.count >= Self.maxPairs { memory.pairs = [:] }
             for layer in manifest.storedLayers { memory.pairs[layer.descriptor.digest] = layer.pair }
         }
         let image: Digest = manifest.digest
@@ -242,6 +246,15 @@ package struct ImageKeys: Sendable {
     @ImageActor package func usableLayers(besidesThoseOf repository: String? = nil) -> Set<Digest> {
         guard let table: ImageTable = memory.table else { return [] }
         return Set(table.states.filter { !table.hides($0.key, from: repository ?? "") }.flatMap(\.value.names))
+    }
+
+    /// It may also drop those of an image that is still being opened, which costs a later pull its samples.
+    @ImageActor private func dropPairsOfRemovedLayers() {
+        let present: Set<Digest> = Set(memory.table?.states.flatMap(\.value.names) ?? [])
+        node.keyMemory.withLock { memory in
+            memory.pairs = memory.pairs.filter { present.contains($0.value.content) }
+            memory.pairsInUse = memory.pairs.count
+        }
     }
 
     @ImageActor package func isOnNode(_ image: Digest) -> Bool { memory.table?.states[image] != nil }
