@@ -184,8 +184,11 @@ final class MirrorRig: Sendable {
         var headers: [(name: String, value: String)] = headers
         if let authorization { headers.append(("Authorization", authorization)) }
         if let range { headers.append(("Range", range)) }
+        // Tests hold a download while they wait up to a minute for another node. containerd would wait for five.
+        let timeouts = TransferTimeouts(firstByte: .seconds(60), progressWindow: .seconds(60))
         return try await client.perform(
-            TransferRequest(method, url: "http://127.0.0.1:\(endpoint.port)\(target)", headers: headers),
+            TransferRequest(
+                method, url: "http://127.0.0.1:\(endpoint.port)\(target)", headers: headers, timeouts: timeouts),
             sink: .collecting(limit: 64 << 20))
     }
 
