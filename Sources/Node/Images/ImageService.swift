@@ -55,6 +55,9 @@ package final class ImageService: Sendable {
     ) {
         (self.dependencies, self.spools) = (dependencies, spools)
         dependencies.keyMemory.withLock { [table] in ($0.policy, $0.table) = (sharing, table) }
+        if settings.cluster.retainBytes > 0 {
+            dependencies.registry.visibility?.retained.withLock { [table] in $0 = table }
+        }
         let loader = ManifestLoader(dependencies: dependencies, exchange: sources.exchange)
         let copies: LayerCopies? = dependencies.cluster.map {
             LayerCopies(keys: LayerKeys(dependencies, $0, policy: sharing))

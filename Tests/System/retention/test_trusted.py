@@ -12,12 +12,15 @@ from models.support import TOKEN, WEIGHTS
 from rig.container_host import index
 from rig.memory_registry import LOGIN, Handler, MemoryRegistry, digest
 from tenants.test_sources import OpenHandler
+from test_registry_outages import from_mirror, plant
 
 from .pools import eventually
 from .test_requests import check_model, publish
 from .test_withheld import check_refused, mounts_volume, status
 
 pytestmark = pytest.mark.long
+# From Sources/Node/RegistryClient/Access/VisibilityFile.swift.
+MAX_VERDICTS = 2048
 
 
 def trust(pools):
@@ -62,6 +65,45 @@ def test_private_image_with_the_pods_secret(pools):
     tenant = pools.add()
     assert "serve" not in str(pools.view(tenant)), "the image has become public"
     check_no_access(pools, tenant, image)
+    pools.check_morning(image)
+
+
+def displace_verdicts(pools, node):
+    """A tenant requests as many public manifests as the node has verdicts."""
+    image = pools.app("filler", 1)
+    content = pools.registry.content[image.repository]
+    for number in range(MAX_VERDICTS):
+        manifest = json.dumps(json.loads(content[image.manifest]) | {"annotations": {"number": str(number)}}).encode()
+        content[digest(manifest)] = manifest
+        path = f"/v2/{image.repository}/manifests/{digest(manifest)}?ns={pools.registry.host}"
+        equal(status(node.settings["mirror"]["listen"], path), 200)
+
+
+@pytest.mark.parametrize("is_early", [False, True])
+def test_forged_public_record(pools, is_early):
+    """An early record reaches the holder before the image. A late one comes when it has forgotten that the image is private."""
+    trust(pools)
+    (holder,), worker, forger = pools.add_holders(1), pools.add(), pools.add()
+    image = pools.app("private/victim", 1)
+    pinned = pools.by_digest(image)
+    record = {pinned.reference: pools.registry.content[image.repository][image.manifest]}
+    if is_early:
+        plant(forger, record)
+        with pools.registry.down():
+            assert from_mirror(holder, image, "manifests", image.manifest)
+    pools.run(worker, image)
+    pools.await_state(image.manifest, 1)
+    pools.fleet.remove(worker)
+    if not is_early:
+        displace_verdicts(pools, holder)
+    # The registry's refusal of the worker's anonymous request has removed any earlier one.
+    plant(forger, record)
+    with pools.registry.down():
+        assert from_mirror(holder, image, "manifests", image.manifest) is None, "the holder believes the record"
+        for node in (holder, forger):
+            check_refused(node, pinned.reference)
+        assert not any(from_mirror(holder, image, "blobs", layer.digest) for layer in image.layers)
+        assert "victim" not in str(pools.view(forger)), "the image has become public"
     pools.check_morning(image)
 
 

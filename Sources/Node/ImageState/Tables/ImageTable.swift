@@ -3,10 +3,11 @@ import ChunkCore
 import Concurrency
 import LinuxSystem
 import OCISpec
+import RegistryClient
 
 /// The images that the gate has, as far as the agent knows.
 @ImageActor
-package final class ImageTable {
+package final class ImageTable: RetainedImages {
     /// What is known of an image in the gate, besides its `ImageStatus`.
     package struct State {
         package var info: GateProtocol.ImageInfo
@@ -55,6 +56,15 @@ package final class ImageTable {
     package func hides(_ digest: Digest, from repository: String) -> Bool {
         guard [.retained, .withheld].contains(status(of: digest).role) else { return false }
         return states[digest]?.isPublic != true && states[digest]?.repository?.name != repository
+    }
+
+    /// An image whose manifest has not been read yet may be of any repository.
+    package func mayHavePrivateImage(of repository: String) async -> Bool {
+        !isComplete
+            || possiblyRetained.contains { image in
+                guard let state = states[image], !state.isPublic else { return false }
+                return state.repository?.name ?? repository == repository
+            }
     }
 
     /// Whether one blob may get chunks from another. Anyone can bring a copy of an index that names a private image's chunks.

@@ -3,6 +3,11 @@ import LinuxSystem
 import OCISpec
 import Synchronization
 
+/// What a holder keeps. It may have asked no registry about these images, or too long ago for a record.
+package protocol RetainedImages: Sendable {
+    func mayHavePrivateImage(of repository: String) async -> Bool
+}
+
 /// Records whether each image can be pulled without credentials. That decides how it is shared with peers, so the
 /// record outlives restarts and the credentials themselves. Thread-safe.
 package final class ImageVisibility: Sendable {
@@ -34,6 +39,8 @@ package final class ImageVisibility: Sendable {
     /// By manifest, the repositories of the images that a holder keeps for nodes that share them as public. The registry
     /// decides on these even if the holder has configured credentials.
     package let offeredAsPublic = Mutex<[Digest: String]>([:])
+    /// Nil on other nodes than holders.
+    package let retained = Mutex<(any RetainedImages)?>(nil)
 
     /// `directory` is the agent's state directory. No file is opened yet.
     package init(directory: String) { file = VisibilityFile(directory: directory) }
@@ -62,9 +69,14 @@ package final class ImageVisibility: Sendable {
 
     // MARK: - What peers report
 
-    /// Whether the repository's latest image on this node has needed credentials, or may have.
+    /// Whether the repository's latest image on this node, or one that the node retains, has needed credentials, or may have.
     package func mayBePrivate(_ repository: Reference) async -> Bool {
-        await file.latestVerdict(beginning: "\(repository.name)@") ?? .anonymous != .anonymous
+        if await mayRetainPrivateImage(of: repository) { return true }
+        return await file.latestVerdict(beginning: "\(repository.name)@") ?? .anonymous != .anonymous
+    }
+
+    fileprivate func mayRetainPrivateImage(of repository: Reference) async -> Bool {
+        await retained.withLock { $0 }?.mayHavePrivateImage(of: repository.name) == true
     }
 
     /// Notes a peer's claim that an image is public, which the registry cannot confirm now. False if it does not count.
@@ -124,7 +136,10 @@ extension RegistryClient {
     package func isServedAnonymously(_ reference: Reference, file: Descriptor? = nil) async -> Bool {
         let visibility: ImageVisibility? = configuration.visibility
         if let verdict = await visibility?.verdict(on: reference), verdict != .untested { return verdict == .anonymous }
-        if visibility?.isReported(reference) == true { return true }
+        // A private image may have arrived since the report.
+        if let visibility, visibility.isReported(reference), await !visibility.mayRetainPrivateImage(of: reference) {
+            return true
+        }
         // A generated manifest cannot be requested by its digest.
         if !reference.isInRegistry { return false }
         let consent: Consent = await anonymous(at: reference.registry).consent(to: reference, file: file)
