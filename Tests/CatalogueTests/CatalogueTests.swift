@@ -50,6 +50,18 @@ final class Scratch: Sendable {
             blobs: try blobs.map { CatalogueBlob(key: try key($0), rawSize: 8192, chunkCount: 2) })
     }
 
+    @Test func aCanceledPullStillRecordsItsImage() async throws {
+        let scratch = try Scratch()
+        let catalogue = try Catalogue(path: scratch.database)
+        let new = try image(1, blobs: [1], references: ["a"])
+        let pull = Task {
+            withUnsafeCurrentTask { $0?.cancel() }
+            try await catalogue.record(new)
+            return try await catalogue.image(new.manifest)
+        }
+        #expect(try await pull.value?.origins == new.origins)
+    }
+
     @Test func noStatementOfAPullOrRemovalScansATable() async throws {
         let scratch = try Scratch()
         let catalogue = try Catalogue(path: scratch.database)

@@ -328,12 +328,19 @@ package final class Catalogue: Sendable {
     func read<Value: Sendable>(
         _ body: @escaping @Sendable (Database) throws -> Value
     ) async throws(CatalogueError) -> Value {
-        do { return try await pool.read(body) } catch { throw watch.noting(error) }
+        try await uncancellable { [pool] in try await pool.read(body) }
     }
 
     func write<Value: Sendable>(
         _ body: @escaping @Sendable (Database) throws -> Value
     ) async throws(CatalogueError) -> Value {
-        do { return try await pool.write(body) } catch { throw watch.noting(error) }
+        try await uncancellable { [pool] in try await pool.write(body) }
+    }
+
+    /// GRDB refuses the requests of a canceled task. A canceled pull still gives the gate its image, which needs its record.
+    private func uncancellable<Value: Sendable>(
+        _ request: @escaping @Sendable () async throws -> Value
+    ) async throws(CatalogueError) -> Value {
+        do { return try await Task(operation: request).value } catch { throw watch.noting(error) }
     }
 }
