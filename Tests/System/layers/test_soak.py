@@ -2,7 +2,8 @@
 
 Every file of every build is compared. The daemons are killed at random moments during the first tenth of the pulls, and
 again at the end. In between they run on, since a restart would hide a leak. Their anonymous memory and their descriptors
-before the last kills may be 1.1 times those after a fifth of the pulls.
+before the last kills may be 1.1 times those after a fifth of the pulls. Both are measured at the same rate of pulls, because
+the agent keeps each pull's lookups for up to 30 s, and other jobs change the machine's speed.
 """
 
 import collections
@@ -23,6 +24,8 @@ REPOSITORIES, ON_THE_NODE = 30, 20
 NEW_BASE, INDEXED, STARTED, KILLED = 100, 25, 50, 10
 GROWTH = 1.1
 SAMPLES = 9
+# The pulls before each measurement, and the seconds for each.
+PACED, PACE = 90, 0.5
 # The beginnings of the messages that directly report a kill.
 OF_KILLS = ("keeper: the worker process ended", "connection to chunkgate ended", "cannot reach chunkgate",
             "cannot tell whether an image is a native image", "containerd unpacks an image that chunkd cannot mount")
@@ -98,11 +101,13 @@ class Soak:
 
     def measure(self, total):
         """Runs until `total` pulls are done. Returns the medians after the last few."""
-        self.run(total - SAMPLES - self.count)
-        samples = []
-        for _ in range(SAMPLES):
+        self.run(total - PACED - self.count)
+        samples = collections.deque(maxlen=SAMPLES)
+        while self.count < total:
+            due = time.monotonic() + PACE
             self.run(1)
             samples.append(self.sample())
+            time.sleep(max(0, due - time.monotonic()))
         return {name: statistics.median(sample[name] for sample in samples) for name in samples[0]}
 
 
