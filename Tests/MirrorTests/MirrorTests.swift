@@ -128,8 +128,10 @@ import Testing
             try await rig.pull(secret, authorization: MirrorRig.good)
             #expect(try await rig.manifest(thief, authorization: MirrorRig.good).head.status == 200)
             #expect(try await rig.blob(1, of: thief, authorization: MirrorRig.good).head.status == 404)
-            // Its own config proves that the login may read the repository's blobs, which that layer is not.
-            #expect(try await rig.blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
+            // Once its own config is cached, a request for it shows that the login may read the repository's blobs.
+            for _ in 0..<2 {
+                #expect(try await rig.blob(0, of: thief, authorization: MirrorRig.good).body == thief.blobs[0])
+            }
             #expect(try await rig.blob(1, of: thief, authorization: MirrorRig.good).head.status == 404)
             #expect(try await rig.manifest(friend, authorization: MirrorRig.good).head.status == 200)
             #expect(try await rig.blob(1, of: friend, authorization: MirrorRig.good).body == friend.blobs[1])
