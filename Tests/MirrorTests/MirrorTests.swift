@@ -135,7 +135,7 @@ import Testing
             #expect(try await rig.blob(1, of: thief, authorization: MirrorRig.good).head.status == 404)
             #expect(try await rig.manifest(friend, authorization: MirrorRig.good).head.status == 200)
             #expect(try await rig.blob(1, of: friend, authorization: MirrorRig.good).body == friend.blobs[1])
-            #expect(rig.bytes(from: "cache") == 100_000)
+            #expect(rig.bytes(from: "cache") == 100_000 + thief.blobs[0].count)
         }
     }
 
