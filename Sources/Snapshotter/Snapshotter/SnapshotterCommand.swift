@@ -72,6 +72,7 @@ package struct SnapshotterCommand: ParsableCommand {
     /// Runs the program. Never returns.
     package static func start() -> Never {
         StandardStreams.open()
+        Heap.limitArenas()
         do {
             if CommandLine.arguments.contains(removedFlag) {
                 throw ValidationError("\(removedFlag) has been removed: omit it")

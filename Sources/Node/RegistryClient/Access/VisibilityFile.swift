@@ -111,7 +111,7 @@ final class VisibilityFile: Sendable {
                     count += 1
                 } else if new != nil || count > 0 || problem != nil {
                     let all: Records = records.withLock { $0 ?? [:] }
-                    try Directory.replaceFile(path, Array(try JSONEncoder().encode(all)), mode: 0o600)
+                    try Directory.replaceFile(path, try Self.encoded(all), mode: 0o600)
                     try syncDirectory()
                     unlink(journalPath)
                     count = 0
@@ -121,6 +121,17 @@ final class VisibilityFile: Sendable {
                 failure.withLock { $0 = "\(path) cannot be written: \(error)" }
             }
         }
+    }
+
+    /// One JSON object. The encoder gets one record at a time, because its tree of all of them would fragment the heap.
+    private static func encoded(_ records: Records) throws -> [UInt8] {
+        let encoder = JSONEncoder()
+        var bytes: [UInt8] = [UInt8(ascii: "{")]
+        for (key, record) in records {
+            if bytes.count > 1 { bytes.append(UInt8(ascii: ",")) }
+            bytes += try encoder.encode([key: record]).dropFirst().dropLast()
+        }
+        return bytes + [UInt8(ascii: "}")]
     }
 
     private func syncDirectory() throws { try File(path: directory, flags: O_RDONLY | O_DIRECTORY).sync() }
