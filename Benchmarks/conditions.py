@@ -9,10 +9,27 @@ from pathlib import Path
 import rig
 
 
+def ticks() -> list[int]:
+    """The machine's user, nice, system, idle, iowait, irq, softirq and steal time."""
+    return [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
+
+
+class StealTime:
+    """The time for which the host of a virtual machine withholds its CPUs. An idle machine shows none, so a round must be watched."""
+
+    def __init__(self) -> None:
+        self.before = ticks()
+
+    def is_excessive(self) -> bool:
+        """Whether it is more than a tenth of the time since. Idle time is included, because every wakeup has some steal time."""
+        spent = [now - before for now, before in zip(ticks(), self.before, strict=True)]
+        return spent[-1] > sum(spent) / 10
+
+
 def is_busy() -> bool:
     """Whether other programs use more than a quarter of the CPUs."""
     def user_seconds() -> float:
-        return sum(map(int, Path("/proc/stat").read_text().split()[1:3])) / os.sysconf("SC_CLK_TCK")
+        return sum(ticks()[:2]) / os.sysconf("SC_CLK_TCK")
 
     before, window = user_seconds(), 0.5
     time.sleep(window)

@@ -24,7 +24,7 @@ def refusal(name: str) -> str | None:
     """Why the stored results of a section must not be published."""
     if stored(name).get("failed"):
         return "a round failed"
-    return "other programs were using the CPUs" if stored(name).get("busy") else None
+    return "other programs or virtual machines were using the CPUs" if stored(name).get("busy") else None
 
 
 def section(name: str) -> dict[str, Any]:
