@@ -1,3 +1,4 @@
+import TestSupport
 import Testing
 
 @testable import RegistryClient
@@ -24,6 +25,16 @@ import Testing
         }
         for await isCancelled in outcomes.prefix(2) { #expect(isCancelled) }
         #expect(await requests.take("image") == nil)
+    }
+
+    @Test func aRequestThatWasTakenIsFreedBeforeItsLifetimeEnds() async throws {
+        final class Answer: Sendable {}
+        let requests = EarlyRequests<String, Answer>(lifetime: .seconds(3600))
+        requests.begin("image") { Answer() }
+        var answer: Answer? = try #require(await requests.take("image")).get()
+        weak let remains = answer
+        answer = nil
+        #expect(await Wait.eventually(.seconds(10)) { remains == nil })
     }
 
     @Test func theirNumberIsLimited() async {

@@ -5,32 +5,40 @@ import LinuxSystem
 package final class EarlyRequests<Key: Hashable & Sendable, Value: Sendable>: Sendable {
     package typealias Outcome = Result<Value, RegistryError>
 
+    private struct Request {
+        let task: Task<Outcome, Never>
+        let end: ContinuousClock.Instant
+    }
+
     /// One for each image whose pull is beginning.
     private static var limit: Int { 32 }
 
     private let lifetime: Duration
-    private let tasks = Monitor<[Key: Task<Outcome, Never>]>([:])
+    private let requests = Monitor<[Key: Request]>([:])
 
     /// - Parameter lifetime: a request that nobody has taken by then is cancelled and forgotten.
     package init(lifetime: Duration) { self.lifetime = lifetime }
 
     /// Replaces an earlier request with this key.
     package func begin(_ key: Key, _ request: @escaping @Sendable () async throws(RegistryError) -> Value) {
-        let task: Task<Outcome, Never>? = tasks.withLock { tasks in
-            tasks.removeValue(forKey: key)?.cancel()
-            if tasks.count < Self.limit { tasks[key] = Task { await RegistryError.catching(request) } }
-            return tasks[key]
+        let end = ContinuousClock.now + lifetime
+        let hasBegun = requests.withLock { requests in
+            requests.removeValue(forKey: key)?.task.cancel()
+            guard requests.count < Self.limit else { return false }
+            requests[key] = Request(task: Task { await RegistryError.catching(request) }, end: end)
+            return true
         }
-        guard let task else { return }
-        Task { [tasks, lifetime] in
-            try await Task.sleep(for: lifetime)
-            tasks.withLock { if $0[key] == task { $0.removeValue(forKey: key)?.cancel() } }
+        guard hasBegun else { return }
+        // The timer must not hold the task: a finished task keeps its result and its stack, some 20 KiB for a request.
+        Task { [requests] in
+            try await Task.sleep(until: end)
+            requests.withLock { if $0[key]?.end == end { $0.removeValue(forKey: key)?.task.cancel() } }
         }
     }
 
     /// Waits for the result. Nil if there is no such request. Cancelling the caller cancels the request.
     package func take(_ key: Key) async -> Outcome? {
-        guard let task = tasks.withLock({ $0.removeValue(forKey: key) }) else { return nil }
+        guard let task = requests.withLock({ $0.removeValue(forKey: key)?.task }) else { return nil }
         return await withTaskCancellationHandler {
             await task.value
         } onCancel: {
