@@ -231,12 +231,14 @@ background() {
         kubectl -n chunkd exec "$pod" -- chunkctl limits --prefetch "$1" >/dev/null || echo "$pod keeps its limit"
     done
 }
-# slow_image IMAGE MEGABYTES NODE [MORE OF THE SPEC]: such an image. Its pods start at once, and background downloads then take
-# 2 × MEGABYTES seconds to complete it, until `hold` or `background none`.
+# slow_background: background downloads take 20 s per megabyte, until `hold` or `background none`. An image of 40 MB then
+# stays incomplete for longer than `running` waits for its pods, which a busy kubelet can delay by minutes.
+slow_background() { background 50KiB/s; }
+# slow_image IMAGE MEGABYTES NODE [MORE OF THE SPEC]: a withdrawn image, with slow background downloads. Its pods start at once.
 slow_image() {
     seed "$@"
     withdraw "$1" "$3"
-    background 500KiB/s
+    slow_background
 }
 # pull_and_throttle IMAGE RATE SPEC NODE…: follows `slow_image`, for pods whose reads have to be slow too.
 pull_and_throttle() {
