@@ -1,6 +1,6 @@
 # shellcheck shell=bash disable=SC2154,SC2016  # check-installer has the variables; quoted commands are for the node's shell
 # The scenarios of check-installer in which others change containerd or remove chunkd's files.
-scenarios=(follows_overrides outlasts_signal stays_registered loses_programs "${scenarios[@]}")
+scenarios=(follows_overrides outlasts_signal keeps_slow_container stays_registered loses_programs "${scenarios[@]}")
 
 # drop_in NAME [LINE…]: as `systemctl edit` would. Without lines, it is removed.
 drop_in() {
@@ -60,6 +60,28 @@ outlasts_signal() {
     restarts 1 "a signal"
     ctr leases rm 123456789-pull >/dev/null
     drop_in restart
+    removes
+}
+
+# On a starved node, a shim does not answer for a while as containerd starts. containerd kills the container of such a shim.
+keeps_slow_container() {
+    local container shim
+    install -D /bin/busybox "$work/disk/slow/sleep"
+    # The node's control groups are read-only.
+    install /dev/stdin "$work/disk/slow/runc" <<<$'#!/bin/sh\nexec runc --rootless=true "$@"'
+    ctr run --detach --null-io --cgroup '' --cpu-shares 0 --runc-binary /var/lib/slow/runc --rootfs /var/lib/slow slow /sleep 1000
+    container=$(ctr tasks ls | awk '$1 == "slow" { print $2 }')
+    shim=$(on awk '$1 == "PPid:" { print $2 }' "/proc/$container/status")
+    echo "kill -STOP $shim; (sleep 12; kill -CONT $shim) &" >"$work/disk/before-start"
+    # The CRI does not know the container, so it counts as being created until it is older than containerd.
+    sleep 2
+    restart
+    installs
+    restarts 1 "beside a slow shim"
+    ctr tasks ls | grep -E "^slow +$container +RUNNING" >/dev/null || fail "the restart has killed a container whose shim was slow"
+    ctr tasks rm --force slow 2>/dev/null
+    ctr containers rm slow
+    rm -r "$work/disk"/{before-start,slow}
     removes
 }
 

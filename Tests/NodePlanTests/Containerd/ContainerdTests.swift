@@ -41,6 +41,13 @@ import Testing
         )
     }
 
+    @Test(arguments: [("5s", "20s"), ("2s", "2s"), ("1m", "1m")])
+    func onlyTheDefaultWaitForAShimIsExtended(own: String, expected: String) throws {
+        let name = "io.containerd.timeout.shim.load"
+        let node = try Layout(name: "", settings: "[timeouts]\n'\(name)' = '\(own)'").config()
+        #expect(try Derivation(node, settings).config[["timeouts", name]]?.scalar == expected)
+    }
+
     @Test func containerdKeepsItsDefaultEntryForEROFSImages() throws {
         func entries(_ text: String) throws -> [TOML] {
             let config = try Derivation(Layout(name: "", release: "2.3.4", settings: text).config(), settings).config

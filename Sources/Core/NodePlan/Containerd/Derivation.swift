@@ -45,11 +45,20 @@ package struct Derivation: Equatable, Sendable {
         if !settings.hostsDirectory.isEmpty, isTranslated || !node.hasInlineHosts {
             changes[node.registry + ["config_path"]] = .string(settings.hostsDirectory)
         }
+        Self.outlastSlowShims(in: &changes, node)
         Self.addPlugin(to: &changes, node, settings, replacing: snapshotter)
         if settings.isDefault { try Self.makeDefault(in: &changes, node, replacing: snapshotter) }
         if settings.hasClass { try Self.addClass(to: &changes, node, like: model) }
         self.changes = changes
         config = base.merging(changes)
+    }
+
+    /// As it starts, containerd kills the pod of each shim that does not answer in time, and the installer restarts it on
+    /// nodes of any load. A shim that never answers delays the start by this long, and systemd allows 90 s in all.
+    private static func outlastSlowShims(in changes: inout TOML, _ node: ContainerdConfig) {
+        let path = ["timeouts", "io.containerd.timeout.shim.load"]
+        // A dump does not tell containerd's default from the same value in a file.
+        if node.value(path) == "5s" { changes[path] = .string("20s") }
     }
 
     private static func addPlugin(
