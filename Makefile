@@ -14,9 +14,10 @@ RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only
 # The same for C++, which is the TLS library of SwiftNIO.
 DEBUG_CXX_FLAGS ?= -gline-tables-only -index-ignore-system-symbols -index-ignore-macros
-# Compilers are faster with huge pages, above all in virtual machines.
+# Compilers are faster with jemalloc and huge pages, above all in virtual machines.
+ALLOCATOR := LD_PRELOAD=libjemalloc.so.2 MALLOC_CONF=thp:always,metadata_thp:always,dirty_decay_ms:-1
 # Without deterministic hashing, SwiftPM orders SwiftProtobuf's options at random, and recompiles it after every other plan.
-COMPILE = GLIBC_TUNABLES=glibc.malloc.hugetlb=1:glibc.malloc.top_pad=67108864 SWIFT_DETERMINISTIC_HASHING=1 $(SWIFT) build $(LINK_COMMIT)
+COMPILE = $(ALLOCATOR) SWIFT_DETERMINISTIC_HASHING=1 $(SWIFT) build $(LINK_COMMIT)
 # The commit is added by the linker, so that a new commit recompiles nothing.
 LINK_COMMIT = -Xlinker "$$(scripts/version object)"
 PREFIX ?= /usr/local
