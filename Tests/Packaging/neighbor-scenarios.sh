@@ -63,12 +63,18 @@ outlasts_signal() {
     removes
 }
 
+# still_runs TASK PID
+still_runs() { ctr tasks ls | grep -E "^$1 +$2 +RUNNING" >/dev/null; }
 # On a starved node, a shim does not answer for a while as containerd starts. containerd kills the container of such a shim.
 keeps_slow_container() {
     local container shim
     install -D /bin/busybox "$work/disk/slow/sleep"
-    # The node's control groups are read-only.
-    install /dev/stdin "$work/disk/slow/runc" <<<$'#!/bin/sh\nexec runc --rootless=true "$@"'
+    # The node's control groups are read-only. Without one, runc lists no process, and containerd would drop the task.
+    install /dev/stdin "$work/disk/slow/runc" <<'SH'
+#!/bin/sh
+case $* in *" ps "*) exec echo "[$(cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/slow/init.pid)]" ;; esac
+exec runc --rootless=true "$@"
+SH
     ctr run --detach --null-io --cgroup '' --cpu-shares 0 --runc-binary /var/lib/slow/runc --rootfs /var/lib/slow slow /sleep 1000
     container=$(ctr tasks ls | awk '$1 == "slow" { print $2 }')
     shim=$(on awk '$1 == "PPid:" { print $2 }' "/proc/$container/status")
@@ -76,11 +82,12 @@ keeps_slow_container() {
     # The CRI does not know the container, so it counts as being created until it is older than containerd.
     sleep 2
     restart
+    still_runs slow "$container" || fail "the container does not survive an ordinary restart"
     installs
     restarts 1 "beside a slow shim"
-    ctr tasks ls | grep -E "^slow +$container +RUNNING" >/dev/null || fail "the restart has killed a container whose shim was slow"
-    ctr tasks rm --force slow 2>/dev/null
-    ctr containers rm slow
+    still_runs slow "$container" || fail "the restart has killed a container whose shim was slow"
+    on kill -KILL "$container"
+    await ctr containers rm slow
     rm -r "$work/disk"/{before-start,slow}
     removes
 }
