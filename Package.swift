@@ -57,7 +57,9 @@ func executable(
         linkerSettings: staticRuntime + foldedCode + linkerSettings)
 }
 func tests(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
-    .testTarget(name: name, dependencies: dependencies, exclude: exclude, swiftSettings: strict + unoptimized)
+    .testTarget(
+        name: name, dependencies: dependencies, path: "Tests/Swift/\(name)", exclude: exclude,
+        swiftSettings: strict + unoptimized)
 }
 /// Fixtures that several test targets share. Those that expose a module's internal types need `@testable import`.
 func support(_ name: String, _ dependencies: [Target.Dependency], exclude: [String] = []) -> Target {
@@ -116,7 +118,7 @@ let package = Package(
         .package(url: "https://github.com/apple/swift-nio", exact: "2.101.2"),
         .package(url: "https://github.com/apple/swift-nio-http2", exact: "1.46.0"),
         .package(url: "https://github.com/apple/swift-nio-ssl", exact: "2.37.6"),
-        .package(url: "https://github.com/apple/swift-protobuf", exact: "1.39.0"),
+        .package(url: "https://github.com/apple/swift-protobuf", exact: "1.39.0", traits: []),
         .package(url: "https://github.com/apple/swift-log", exact: "1.16.2"),
         .package(url: "https://github.com/apple/swift-argument-parser", exact: "1.8.2"),
         .package(url: "https://github.com/apple/swift-collections", exact: "1.6.0"),

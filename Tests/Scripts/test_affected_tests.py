@@ -22,7 +22,7 @@ class AffectedTests(unittest.TestCase):
 
     def test_the_store_of_the_gate_selects_the_target_that_holds_its_tests(self):
         self.assertEqual(chosen("Sources/Gate/Gate/Store/BlobStore.swift"), ALWAYS | {"GateTests"})
-        self.assertTrue((TOP / "Tests/GateTests/Store/ChunkStoreTests.swift").exists())
+        self.assertTrue((TOP / "Tests/Swift/GateTests/Store/ChunkStoreTests.swift").exists())
 
     def test_a_part_of_the_agent_also_selects_the_tests_of_a_whole_agent(self):
         for module in ("Cluster", "Fetching", "Images", "LazyIndex", "Mirror"):
@@ -30,7 +30,7 @@ class AffectedTests(unittest.TestCase):
 
     def test_only_existing_targets_are_selected(self):
         files = [f"{module.relative_to(TOP)}/File.swift" for module in TOP.glob("Sources/*/*")]
-        self.assertEqual({name for name in chosen(*files) - ALWAYS if not (TOP / "Tests" / name).is_dir()}, set())
+        self.assertEqual({name for name in chosen(*files) - ALWAYS if not (TOP / "Tests/Swift" / name).is_dir()}, set())
 
     def test_a_module_without_such_tests_selects_those_that_import_it(self):
         self.assertIn("AgentTests", chosen("Sources/Node/AgentTelemetry/Deep/File.swift"))
@@ -43,4 +43,4 @@ class AffectedTests(unittest.TestCase):
         self.assertEqual(chosen(TOP / "Sources/Core/ChunkCore/Version.swift"), ALWAYS | {"ChunkCoreTests"})
 
     def test_a_changed_test_runs_unless_it_needs_root(self):
-        self.assertEqual(chosen("Tests/MirrorTests/A.swift", "Tests/KernelTests/A.swift"), ALWAYS | {"MirrorTests"})
+        self.assertEqual(chosen("Tests/Swift/MirrorTests/A.swift", "Tests/Swift/KernelTests/A.swift"), ALWAYS | {"MirrorTests"})

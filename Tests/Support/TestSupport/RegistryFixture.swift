@@ -167,7 +167,7 @@ package final class PythonServer: Sendable {
     }
 
     private init(_ module: String, arguments: [String], port: UInt16?) throws {
-        let tests = "/" + #filePath.split(separator: "/").dropLast(3).joined(separator: "/")
+        let tests = Checkout.path("Tests")
         directory = try TemporaryDirectory(prefix: "chunkd-python")
         let port = try port ?? Ports.free()
         self.port = port

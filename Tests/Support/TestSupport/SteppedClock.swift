@@ -5,9 +5,7 @@ import LinuxSystem
 package final class SteppedClock: Sendable {
     /// The library that `make chaos` gives to chunkd. Its clock is ahead by the seconds in the file that CHAOS_CLOCK
     /// names.
-    private static let source =
-        #filePath.split(separator: "/").dropLast(4).reduce("") { $0 + "/" + $1 }
-        + "/Tests/Chaos/clock.c"
+    private static let source = Checkout.path("Tests/Chaos/clock.c")
 
     private let scratch: ScratchDirectory
     private let file: File

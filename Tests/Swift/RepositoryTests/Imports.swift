@@ -11,7 +11,7 @@ enum Imports {
         let dependencies: [[String: [String?]]]
 
         var dependencyNames: Set<String> { Set(dependencies.compactMap { $0.values.first?.first ?? nil }) }
-        var files: [String] { Repository.files(in: path ?? "Tests/\(name)", ending: [".swift"]) }
+        var files: [String] { Repository.files(in: path ?? "Tests/Swift/\(name)", ending: [".swift"]) }
     }
 
     /// The package's targets, as SwiftPM evaluates the manifest.

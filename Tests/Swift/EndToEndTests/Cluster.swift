@@ -39,9 +39,7 @@ final class Cluster {
         scratch = try ScratchDirectory("cluster")
         directory = scratch.appending("c")
         self.settings = scratch.appending("settings")
-        var path = #filePath.split(separator: "/").map(String.init)
-        path.removeLast(3)
-        scripts = "/" + path.joined(separator: "/") + "/cluster"
+        scripts = Checkout.path("cluster")
         let file = try File(path: self.settings, flags: O_WRONLY | O_CREAT, mode: 0o644)
         try file.writeAll(Array((settings + features.map(\.optOut)).map { $0 + "\n" }.joined().utf8), at: 0)
         try script("up", ["\(nodes)"], limit: .seconds(120))

@@ -2,6 +2,7 @@ import ChunkCore
 import Foundation
 import Glibc
 import LinuxSystem
+import TestSupport
 import Testing
 
 /// Real EROFS mounts need root and mkfs.erofs.
@@ -42,10 +43,7 @@ struct MountRoundTripTests {
         /// Has mount(8) mount the target by the table, with the installed helper, in a mount namespace of its own; what is in
         /// the file then, or what went wrong.
         func mountByTable(_ table: String) throws -> String {
-            let root = URL(filePath: #filePath).resolvingSymlinksInPath().deletingLastPathComponent()
-                .deletingLastPathComponent().deletingLastPathComponent()
-            let helper = try String(
-                contentsOf: root.appending(path: "packaging/systemd/mount.chunkd"), encoding: .utf8)
+            let helper = try String(contentsOfFile: Checkout.path("packaging/systemd/mount.chunkd"), encoding: .utf8)
             let binaries = URL(filePath: "/proc/self/exe").resolvingSymlinksInPath().deletingLastPathComponent().path
             try FileManager.default.createDirectory(atPath: directory + "/sbin", withIntermediateDirectories: true)
             let file = directory + "/sbin/mount.chunkd"

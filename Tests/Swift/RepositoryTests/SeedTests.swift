@@ -7,7 +7,7 @@ struct SeedTests {
     /// These files choose a seed, or a port or device number that must differ between concurrent runs.
     private static let exempt: Set<String> = [
         "Tests/Support/TestSupport/SeededGenerator.swift", "Tests/Support/TestSupport/ProcessFixture.swift",
-        "Tests/KernelTests/GateHarness.swift", "Tests/RepositoryTests/SeedTests.swift",
+        "Tests/Swift/KernelTests/GateHarness.swift", "Tests/Swift/RepositoryTests/SeedTests.swift",
     ]
 
     /// The lines that use the system's generator, by name or by leaving out `using:`.

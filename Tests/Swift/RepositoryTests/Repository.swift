@@ -2,9 +2,9 @@ import Foundation
 
 /// The files of this repository, as the tests about them see it.
 enum Repository {
-    /// The top directory: three up from this file, links resolved.
+    /// The top directory: four up from this file, links resolved.
     static let root: URL = URL(fileURLWithPath: #filePath).resolvingSymlinksInPath()
-        .deletingLastPathComponent().deletingLastPathComponent().deletingLastPathComponent()
+        .deletingLastPathComponent().deletingLastPathComponent().deletingLastPathComponent().deletingLastPathComponent()
 
     /// Files below `folder` whose names end in one of `suffixes`, as paths relative to the top, sorted.
     static func files(in folder: String, ending suffixes: [String]) -> [String] {

@@ -13,8 +13,7 @@ extension EndToEnd {
     /// Tests/Releases/README.md describes the stored data.
     @Suite("Earlier releases")
     struct Releases {
-        private static let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
-            .deletingLastPathComponent().path
+        private static let root = Checkout.path(".")
         private static let releases = ((try? Directory.names(root + "/Tests/Releases")) ?? [])
             .filter { $0.first?.isNumber == true }.sorted()
 

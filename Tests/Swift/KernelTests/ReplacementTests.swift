@@ -111,8 +111,7 @@ struct ReplacementTests {
 
     @Test(.engines("fanotify")) func aReplacementWaitsForAnEventThatIsNotRecordedYet() throws {
         let (library, hold) = (scratch.appending("hold-event.so"), scratch.appending("hold"))
-        let tests = #filePath.split(separator: "/").dropLast(2).reduce("") { $0 + "/" + $1 }
-        try Command.run("cc", "-shared", "-fPIC", "-o", library, tests + "/Chaos/hold-event.c")
+        try Command.run("cc", "-shared", "-fPIC", "-o", library, Checkout.path("Tests/Chaos/hold-event.c"))
         let gate = try RunningGate(
             scratch, program: Programs.buildDirectory + "/dynamicgate", arguments: ["--shards", "1"],
             environment: ["LD_PRELOAD": library, "HOLD_EVENT": hold])

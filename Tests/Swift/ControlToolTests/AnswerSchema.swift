@@ -1,4 +1,5 @@
 import Foundation
+import TestSupport
 
 /// Any JSON value.
 enum JSONValue: Decodable, Equatable {
@@ -63,10 +64,8 @@ struct AnswerSchema {
 
     /// Parsing throws thousands of errors, and Swift Testing takes a backtrace of each.
     private static let parsed = Result { () throws -> AnswerSchema in
-        let root = URL(filePath: #filePath).deletingLastPathComponent().deletingLastPathComponent()
-            .deletingLastPathComponent()
         let document = try JSONValue(
-            String(contentsOf: root.appending(path: "docs/reference/control-api.json"), encoding: .utf8))
+            String(contentsOfFile: Checkout.path("docs/reference/control-api.json"), encoding: .utf8))
         guard case .object(let definitions) = document["$defs"] else { return AnswerSchema(definitions: [:]) }
         return AnswerSchema(definitions: definitions)
     }

@@ -51,9 +51,10 @@ struct TidinessTests {
         let manifest = try Repository.text("Package.swift")
         // Fixtures and tools that the targets use, and tests that are scripts.
         let others = [
-            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Races", "Scripts", "System",
+            "Fuzz", "Support", "Releases", "Rig", "Chaos", "Chart", "Packaging", "Races", "Scripts", "Swift", "System",
         ]
-        let directories = try Repository.directories(in: "Tests").filter { !others.contains($0) }
+        #expect(try Repository.directories(in: "Tests").filter { !others.contains($0) } == [])
+        let directories = try Repository.directories(in: "Tests/Swift")
         #expect(directories.contains("RepositoryTests"))
         #expect(directories.filter { !manifest.contains("\"\($0)\"") } == [])
     }
