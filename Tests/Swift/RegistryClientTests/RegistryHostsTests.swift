@@ -87,6 +87,20 @@ import Testing
         #expect(error?.message.contains("UTF-16") == true)
     }
 
+    @Test(arguments: [
+        ("\r", "line 1 ends with CR alone"), ("\u{85}", "line 1 has a line end"), ("\u{2028}", "line 1 has a line end"),
+    ])
+    func aCommentHidesNoFurtherLines(end: String, cause: String) {
+        let error = #expect(throws: RegistryError.self) { try parse(Self.file.replacing("\n", with: end)) }
+        #expect(error?.message.hasPrefix(cause) == true)
+    }
+
+    @Test func oneCommentWithCRAloneIsRefused() throws {
+        let error = #expect(throws: RegistryError.self) { try parse("[host.a]\n# b\r[host.b]\n") }
+        #expect(error?.message.hasPrefix("line 2 ends with CR alone") == true)
+        #expect(try parse("# a\u{2028}b\r\r\n[host.a]\n").mirrors.map(\.address) == ["a"])
+    }
+
     @Test("a mutated file is refused, or is written and read again without a change") func mutations() throws {
         var accepted: Int = 0
         try forEachMutation(of: Self.file, count: 10_000) { bytes in

@@ -14,8 +14,16 @@ extension RegistryHosts {
     /// long-running process must parse a file only when it has changed.
     package init(toml bytes: [UInt8]) throws(RegistryError) {
         guard bytes.count <= Self.maxBytes else { throw Self.invalid("larger than \(Self.maxBytes) bytes") }
+        let carriageReturn = Self.line(of: bytes, continuingAfter: ["\r"])
+        if let carriageReturn { throw Self.invalid("line \(carriageReturn) ends with CR alone; \(Self.lineEndAdvice)") }
         let outline: TOMLSyntax
         do { outline = try TOMLSyntax(bytes) } catch { throw Self.invalid(error.description) }
+        // A valid comment may have Unicode's other line ends, but not as the only ones before the settings.
+        if outline.text.utf8.allSatisfy({ $0 <= 32 }),
+            let line = Self.line(of: bytes, continuingAfter: ["\u{B}", "\u{C}", "\u{85}", "\u{2028}", "\u{2029}"])
+        {
+            throw Self.invalid("line \(line) has a line end that TOML does not know; \(Self.lineEndAdvice)")
+        }
         let root: TOMLTable = try Self.document(outline.text)
         var addresses: [String] = []
         for header in outline.headers {
@@ -32,6 +40,16 @@ extension RegistryHosts {
             mirrors.append(try Self.host(address, table))
         }
         server = try Self.host(try Self.value(root, "server", "a string") { $0.string } ?? "", root)
+    }
+
+    private static var lineEndAdvice: String { "save the file with LF or CRLF" }
+
+    /// The number of the first line with text after one of these line ends. A comment would hide that text.
+    private static func line(of bytes: [UInt8], continuingAfter ends: [Unicode.Scalar]) -> Int? {
+        bytes.split(separator: 10, omittingEmptySubsequences: false).firstIndex { line in
+            String(decoding: line, as: UTF8.self).unicodeScalars.drop { !ends.contains($0) }
+                .contains { !$0.properties.isWhitespace }
+        }.map { $0 + 1 }
     }
 
     private static func document(_ text: String) throws(RegistryError) -> TOMLTable {
