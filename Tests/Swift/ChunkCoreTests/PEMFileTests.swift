@@ -8,7 +8,7 @@ import Testing
     private static let readable: [String] = [
         pair, String(pair.dropLast()), pair.replacing("\n", with: "\r\n"), pair.replacing("\n", with: " \t\n"),
         "\u{FEFF}\(block)\u{FEFF}\(block)", "# Né\n\n subject=a\n\(block)\n\(block)",
-        "\(pair)# -----BEGIN CERTIFICATE-----\n",
+        "\(pair)# -----BEGIN CERTIFICATE-----\n", "\(pair)-----END-----\n",
     ]
 
     private static let refused: [(String, String)] = [
@@ -23,6 +23,11 @@ import Testing
         ("\(block.prefix(33))\(block)", "line 1 begins a block that has no END line"),
         ("\(block)\(block.dropFirst())", "line 8 ends a block that has no BEGIN line"),
         ("\(block)-\0-\0", "it has NUL bytes"),
+        (block.replacing(" ", with: "\u{A0}"), "line 1 has a no-break space"),
+        (block + block.replacing(" ", with: "\t"), "line 5 has a no-break space, a tab"),
+        (block.replacing("-----END", with: "\u{FEFF}-----END"), "line 4 starts with a byte order mark"),
+        (block.replacing("AAAA", with: "\u{FEFF}AAAA"), "line 3 starts with a byte order mark"),
+        (block.replacing("AAAA", with: "\u{A0}AAAA"), "line 3 has a no-break space"),
     ]
 
     @Test(arguments: readable) func whatOpenSSLReadsHasNoProblem(text: String) {
