@@ -75,6 +75,17 @@ import Testing
         #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
     }
 
+    @Test(arguments: [
+        ("{\0}\0", "as UTF-16 does"), ("{\n\u{A0}\"debug\": true}", "line 2, which has a no-break space"),
+        ("{\n\u{FEFF}}", "line 2, which has a no-break space or another invisible"), ("{\n// note\n}", "in line 2"),
+        (#"{"a": 1 "b": 2}"#, "commas"), ("[]", "not a JSON object"), (#"{"features": 1}"#, "features is not"),
+        (#"{"authorization-plugins": "a"}"#, "is not an array"), (#"{"a": 1, "a": 2}"#, "a key twice"),
+    ])
+    func aRefusalNamesItsCause(text: String, cause: String) {
+        let error = #expect(throws: ToolError.self) { try plan(try host(files: [Self.daemon: text])) }
+        #expect(error?.message.contains(cause) == true, "\(error?.message ?? "")")
+    }
+
     @Test func aDryRunShowsOnlyNewLinesOfAFileWithCRLF() throws {
         let lines = ["{", #"  "mtu": 1500,"#, #"  "debug": true"#, "}", ""]
         let summaries = try ["\n", "\r\n"].map { ending in

@@ -49,6 +49,7 @@ import Testing
         ("\n", "it is empty; write {} or remove it"), ("{\"auths\": {} \"a\": 1}", "check its commas and brackets"),
         ("{\n\"auths\": {\n\"r.example\": {\"password\": secret}}}", "invalid JSON in line 3"),
         ("{\r\n\"auth\": \"dTpw\r\ndw==\"}", "invalid JSON in line 2"), ("{\"auths\": 5}", "auths has the wrong type"),
+        ("{\n\u{A0}\"auths\": {}}", "line 2, which has a no-break space or another invisible character"),
         ("null", "an object, but the top level has the wrong type"), ("[]", "the top level has the wrong type"),
         (#"{"auths": {"a": "dTpw"}}"#, "expected an object, but auths.a has the wrong type"),
         (#"{"auths": {"a": {"password": 1234}}}"#, "expected a string, but auths.a.password has the wrong type"),

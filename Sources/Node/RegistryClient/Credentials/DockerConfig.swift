@@ -50,13 +50,8 @@ struct DockerConfig: Decodable {
             let keys: String = context.codingPath.map(\.stringValue).joined(separator: ".")
             let expected: String = type == String.self ? "a string" : "an object"
             return "expected \(expected), but " + (keys.isEmpty ? "the top level" : keys) + " has the wrong type"
-        default: break
+        default: return file.jsonMistake
         }
-        // No token of JSON spans lines. This finds comments, bare words and strings that are broken or not closed.
-        let tokens: Regex<Substring> = /(?:[-+.eE0-9{}\[\]:,\s]|"(?:[^"\\]|\\.)*+"|true|false|null)*+/
-        let lines = file.text.utf8.split(separator: 10, omittingEmptySubsequences: false)
-        let wrong: Int? = lines.firstIndex { String(decoding: $0, as: UTF8.self).wholeMatch(of: tokens) == nil }
-        return wrong.map { "invalid JSON in line \($0 + 1)" } ?? "invalid JSON; check its commas and brackets"
     }
 
     /// base64(1) wraps its output after 76 characters, and some tools leave the padding out.

@@ -65,6 +65,19 @@ package enum DaemonFile {
         return encoded.count(where: { $0 == colon }) < bytes.count(where: { $0 == colon }) ? nil : file
     }
 
+    /// Why `adding` or `removing` refuses a text. It quotes nothing.
+    static func mistake(in text: String) -> String {
+        guard text.utf8.count <= maxBytes else { return "it has more than \(maxBytes) bytes" }
+        let file: TextFile
+        do { file = try TextFile(Array(text.utf8)) } catch { return "\(error)" }
+        guard let value = try? OCIJSON.decode(JSONValue.self, from: Array(file.text.utf8)) else {
+            return file.jsonMistake
+        }
+        guard case .object(let found) = value else { return "it is not a JSON object" }
+        if features(of: found) == nil { return "features is not an object" }
+        return plugins(of: found) == nil ? "\(pluginsKey) is not an array" : "an object has a key twice"
+    }
+
     static func text(of file: Members) -> String? {
         let encoder = JSONEncoder()
         encoder.outputFormatting = [.prettyPrinted, .sortedKeys, .withoutEscapingSlashes]

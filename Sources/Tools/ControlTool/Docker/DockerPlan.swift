@@ -70,7 +70,7 @@ package struct DockerPlan: Codable, Sendable {
         texts.append((DockerUnits.pluginFile, plugin))
         texts.append((DockerUnits.dropInFile, DockerUnits.dropIn(hasContainerd: replacesContainerd)))
         guard let daemon = DaemonFile.adding(to: host.files[daemonFile] ?? "", containerd: newContainerd) else {
-            throw Self.invalid(daemonFile)
+            throw Self.invalid(daemonFile, host.files[daemonFile] ?? "")
         }
         texts.append((daemonFile, daemon))
         changes = texts.map { Change(path: $0.path, before: host.files[$0.path], after: $0.text) }
@@ -78,10 +78,8 @@ package struct DockerPlan: Codable, Sendable {
 
     private var newContainerd: String? { replacesContainerd ? containerdSocket : nil }
 
-    private static func invalid(_ path: String) -> ToolError {
-        ToolError(
-            "configuration", "\(path) is not a valid configuration of Docker",
-            hint: "it must be a JSON object, without comments or repeated keys")
+    private static func invalid(_ path: String, _ text: String) -> ToolError {
+        ToolError("configuration", "\(path) is not a valid configuration of Docker: \(DaemonFile.mistake(in: text))")
     }
 
     /// What the undo makes of a file that now has the text `current`; nil for no file. Later edits are kept.
@@ -89,7 +87,7 @@ package struct DockerPlan: Codable, Sendable {
         if current == change.after || DockerUnits.paths.contains(change.path) { return change.before }
         guard let current, current != change.before, change.path == daemonFile else { return current }
         guard let text = DaemonFile.removing(from: current, original: change.before ?? "", containerd: newContainerd)
-        else { throw Self.invalid(daemonFile) }
+        else { throw Self.invalid(daemonFile, current) }
         return text
     }
 
