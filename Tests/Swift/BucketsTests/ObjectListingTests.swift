@@ -31,6 +31,24 @@ struct ObjectListingTests {
         }
     }
 
+    @Test func aDeeplyNestedPageIsRefused() throws {
+        var listing = ObjectListing(prefix: "")
+        let end = "<IsTruncated>false</IsTruncated>"
+        let nested = String(repeating: "<a>", count: 200_000) + String(repeating: "</a>", count: 200_000)
+        let error = #expect(throws: OCISpecError.self) { try listing.add(page: page(["a"], end + nested)) }
+        #expect(error?.message.contains("nested") == true)
+        let flat = String(repeating: "<a/><b x='1' /><!-- c --><?d?><e></e>", count: 100)
+        #expect(try listing.add(page: page(["a"], end + flat)) == nil)
+    }
+
+    @Test func thePagesTogetherHaveALimit() {
+        var listing = ObjectListing(prefix: "")
+        // They are refused at their first bytes, which keeps the test short.
+        let large = Array((String(repeating: "<a>", count: 100) + String(repeating: " ", count: 4_000_000)).utf8)
+        let codes = (0..<34).map { _ in #expect(throws: OCISpecError.self) { try listing.add(page: large) }?.code }
+        #expect(codes.firstIndex(of: .limitExceeded) == 33)
+    }
+
     @Test func endlessPagesEnd() {
         var listing = ObjectListing(prefix: "")
         let empty = page([], "<IsTruncated>true</IsTruncated><NextContinuationToken>t</NextContinuationToken>")

@@ -13,10 +13,15 @@ package struct ObjectListing: Sendable {
     /// 1,000 keys of 1 KiB, each percent-encoded.
     package static let maxPageBytes: Int = 4 << 20
     private static let (maxPages, maxEntries, maxKeyBytes): (Int, Int, Int) = (1000, 100_000, 16 << 20)
+    /// Limit of all pages, which bounds the time: the keys, and about 1 KiB for each object.
+    private static let maxBytes = 128 << 20
+    /// Limit of nested elements. A listing has 4.
+    private static let maxDepth = 32
 
     private let prefix: String
     private var pages: Int = 0
     private var keyBytes: Int = 0
+    private var pageBytes = 0
     /// Without folder markers.
     package private(set) var entries: [Entry] = []
 
@@ -24,7 +29,15 @@ package struct ObjectListing: Sendable {
 
     /// Returns the token of the next page; nil after the last one.
     package mutating func add(page bytes: [UInt8]) throws(OCISpecError) -> String? {
-        guard let page = XMLText(bytes[...]).elements("ListBucketResult").first,
+        pageBytes += bytes.count
+        guard pageBytes <= Self.maxBytes else {
+            throw OCISpecError(.limitExceeded, "its listing has more than \(Self.maxBytes) bytes: name a longer prefix")
+        }
+        let document = XMLText(bytes[...])
+        guard !document.isNested(deeperThan: Self.maxDepth) else {
+            throw Self.malformed("its elements are nested more than \(Self.maxDepth) deep. Check the endpoint")
+        }
+        guard let page = document.elements("ListBucketResult").first,
             let isTruncated: Bool = page["IsTruncated"].flatMap({ Bool($0.lowercased()) })
         else { throw Self.malformed("it is not the listing of a bucket. Check the endpoint") }
         let isEncoded: Bool = page["EncodingType"] == "url"

@@ -30,6 +30,22 @@ struct XMLText {
         return found
     }
 
+    /// Whether more than `limit` elements are open at some point. It reads no further than that point.
+    func isNested(deeperThan limit: Int) -> Bool {
+        var (depth, previous) = (0, UInt8(0))
+        for byte in bytes {
+            switch (Unicode.Scalar(previous), Unicode.Scalar(byte)) {
+            case ("<", "/"), ("/", ">"): depth = max(0, depth - 1)
+            case ("<", "?"), ("<", "!"): break
+            case ("<", _): depth += 1
+            default: break
+            }
+            if depth > limit { return true }
+            previous = byte
+        }
+        return false
+    }
+
     private static func find(_ tag: [UInt8], in text: ArraySlice<UInt8>) -> Range<Int>? {
         text.indices.first { text[$0] == tag[0] && text[$0...].starts(with: tag) }.map { $0..<$0 + tag.count }
     }
