@@ -27,6 +27,9 @@ package struct LayerTree {
     private static let sizeOfNode = 256
     /// Approximate memory of a directory in each further layer that has it.
     private static let sizeOfReopening: Int = 64
+    /// Limit of the directories that paths create without listing them: so many, and some more for each entry. One path
+    /// can imply 2,000, so a small archive could take all the memory and time that the largest image may.
+    private static let maxImplied = (base: 1 << 16, perEntry: 8)
 
     private struct Node {
         let name: [UInt8]
@@ -66,6 +69,7 @@ package struct LayerTree {
     private var device: UInt16 = 0
     /// A path is walked only where it differs from the one before, so an ordinary archive runs out of memory first.
     private var steps: StepBudget
+    private var impliedLeft = LayerTree.maxImplied.base
     private let maxSize: Int
     /// Its memory in bytes, about.
     package private(set) var size = 0
@@ -102,6 +106,7 @@ package struct LayerTree {
     package mutating func apply(_ entry: LayerEntry) throws(LayerError) {
         let (directory, name) = EntryPath.split(entry.path)
         guard !name.isEmpty else { return }
+        impliedLeft += Self.maxImplied.perEntry
         let parent = try self.parent(directory)
         if name.starts(with: Whiteout.prefix) { return try apply(Whiteout(name), in: parent) }
         if case .characterDevice(let device) = entry.kind, device.major == 0, device.minor == 0 {
@@ -357,6 +362,13 @@ package struct LayerTree {
         if let known, isDirectory(known) {
             try reopen(known, contents[Int(nodes[Int(known)].inode)].attributes)
             return known
+        }
+        impliedLeft -= 1
+        guard impliedLeft >= 0 else {
+            throw LayerError(
+                .limitExceeded,
+                "the paths imply too many directories that are not listed: limit \(Self.maxImplied.base), and "
+                    + "\(Self.maxImplied.perEntry) more for each entry")
         }
         let attributes: FileTree.Attributes =
             try directories.attributesBelow(name, in: nodes[Int(parent)].item) ?? Self.implied

@@ -18,6 +18,29 @@ struct UnlistedDirectoryTests {
         #expect(tree.attributes("srv/a/b") == .init(permissions: 0o755))
     }
 
+    /// The number of entries that a tree accepts, of `count` that each imply `depth` directories.
+    private func accepted(_ count: Int, depth: Int) throws -> (entries: Int, error: LayerError?) {
+        var archive = TarArchive()
+        for number in 0..<count {
+            archive.add("f", pax: [("path", "\(number)" + String(repeating: "/d", count: depth))])
+        }
+        var tree = LayerTree()
+        tree.begin(device: 0)
+        for (number, entry) in try SplitLayer(archive.whole).entries.enumerated() {
+            do { try tree.apply(entry) } catch { return (number, error) }
+        }
+        return (count, nil)
+    }
+
+    @Test func fewEntriesCannotImplyMillionsOfDirectories() throws {
+        let (entries, error) = try accepted(1000, depth: 2000)
+        #expect(entries == 32 && error?.code == .limitExceeded)
+    }
+
+    @Test func aLargeLayerMayListNoneOfItsDirectories() throws {
+        #expect(try accepted(9000, depth: 8).entries == 9000)
+    }
+
     @Test func linksAreResolvedWithinEachLowerLayer() throws {
         var first: TarArchive = TarArchive()
         first.add("usr/lib/x", .directory, mode: 0o750)
