@@ -73,7 +73,7 @@ package struct ImageAccess {
     ) {
         self.prover = prover
         self.grantedByKeys = grantedByKeys
-        stored = LayerAccess(dependencies: dependencies, table: table, layers: prover.layers)
+        stored = LayerAccess(dependencies: dependencies, table: table, prover: prover)
         grant = RegistryAccess(dependencies: dependencies, table: table, prover: prover)
     }
 

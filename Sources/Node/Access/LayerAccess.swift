@@ -13,7 +13,9 @@ import OCISpec
 package struct LayerAccess {
     let dependencies: ImageDependencies
     let table: ImageTable
-    let layers: KnownLayers
+    let prover: Prover
+
+    var layers: KnownLayers { prover.layers }
 
     /// The tar layers that a new OCI image must prove. The files of models have their own proof: `FileAccess`.
     package func unproven(in manifest: ResolvedManifest) async -> [OCIImage.Layer] {
@@ -67,18 +69,20 @@ package struct LayerAccess {
             || chain.map { table.states.lists(.chain($0), besides: hidden) } == true
     }
 
-    /// The blobs that a request would get only because the node retains a private image of another repository.
-    /// `unproven` covers the tar layers of other manifests, and `FileAccess` the files of models.
+    /// The blobs that a request would get only because the node has a private image of another repository, and that
+    /// containerd would not give it. `unproven` covers the tar layers of other manifests, and `FileAccess` the files of models.
     func hiddenBlobs(of manifest: ResolvedManifest) async -> Set<BlobKey> {
         let hidden: Set<Digest> = table.possiblyRetained.union([manifest.digest]).filter {
             table.hides($0, from: manifest.request.reference.name)
         }
-        if hidden.isEmpty || manifest.isModel { return [] }
+        if manifest.isModel { return [] }
         if hidden.contains(manifest.digest) { return Set(manifest.keys) }
         guard case .chunkd(let image) = manifest.content else { return [] }
         await table.readListings(dependencies)
-        let found: [(ChunkdImage.Blob, BlobKey)] = zip(image.blobs, manifest.keys).filter { blob, _ in
-            table.states.lists(.access(blob.pair), besides: [])
+        // A native image chooses the names of its blobs, and can give one that of a tar layer.
+        let foreign = foreignBlobs(of: manifest)
+        let found: [(ChunkdImage.Blob, BlobKey)] = zip(image.blobs, manifest.keys).filter { blob, key in
+            (foreign.contains(key) || table.states.lists(.access(blob.pair), besides: []))
                 && !table.states.lists(.access(blob.pair), besides: hidden)
         }
         return Set(found.map(\.1))
@@ -93,5 +97,13 @@ package struct LayerAccess {
         }
     }
 
-    package nonisolated func note(_ pair: LayerPair) { layers.noteObtained(pair) }
+    package nonisolated func note(_ pair: LayerPair) { prover.layers.noteObtained(pair) }
+
+    /// Throws unless a repository that has supplied the blob's chunk index serves its data too. Otherwise the image would
+    /// get the data as soon as another one brings it to the node.
+    package nonisolated func requireData(of blob: BlobParts, at origin: Reference, for manifest: ResolvedManifest)
+        async throws
+    {
+        try await prover.prove(.chunk(blob), at: origin, for: manifest)
+    }
 }

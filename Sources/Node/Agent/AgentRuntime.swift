@@ -204,11 +204,11 @@ package final class AgentRuntime: Sendable {
         service = AgentService(
             images: images, settings: settings, stores: sources.storeNames, mirror: mirror, scrubber: scrubber,
             spans: spans, services: services)
-        makeFetchEngine = { [decoders, table = images.table] in
+        makeFetchEngine = { [decoders, table = images.table, node = images.dependencies] in
             FetchEngine(
                 fetching, fetchQueue: fetchQueue, sources: sources, catalogue: catalogue, arena: arena,
                 decoders: decoders, spans: spans, metrics: metrics, logger: logger,
-                mayCopy: { await table.mayCopy(from: $0, to: $1) })
+                mayCopy: { await table.mayCopy(from: $0, to: $1, node) })
         }
         metrics.events.note(.started, "chunkd", "version \(chunkdVersion)")
     }

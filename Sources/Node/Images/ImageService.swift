@@ -96,6 +96,7 @@ package final class ImageService: Sendable {
         starts = StartWaits(dependencies, table, resolver, hydrator, replayer) { [space] in space.tooLarge[$0] == nil }
         indexes.makeRoom = { [space] in await space.makeRoom() }
         indexes.unproven = { await access.stored.unproven(in: $0) }
+        indexes.requireData = { try await access.stored.requireData(of: $0, at: $1.request.reference, for: $1) }
         let earlier = EarlierBuilds(dependencies: dependencies, table: table, work: puller.work)
         dependencies.cluster?.deltas.planner.withLock { $0 = { await earlier.plan(for: $0, $1) } }
         let images: ImagePuller = ImagePuller(

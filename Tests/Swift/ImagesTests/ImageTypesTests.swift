@@ -108,19 +108,24 @@ private func record(_ number: UInt32, used: Double = 0, isPinned: Bool = false, 
         #expect(!isHidden())
     }
 
-    @Test(arguments: [1, 2] as [UInt32]) func aHolderCopiesPrivateChunksOnlyWithinARepository(retained: UInt32) throws {
-        for (number, name) in [(1, "victim"), (2, "thief")] as [(UInt32, String)] {
-            add(number, blobs: [number])
-            table.states[digest(number)]?.repository = try Reference("example.test/\(name)")
+    @Test(arguments: [0, 1, 2] as [UInt32]) func privateChunksAreCopiedOnlyWithinARepository(retained: UInt32)
+        async throws
+    {
+        try await withDependencies { dependencies in
+            // Unlike a registry's image, this needs a record to count as public.
+            let (victim, thief) = (try Reference("hf://victim/model"), try Reference("hf://thief/model"))
+            for (number, repository) in [(1, victim), (2, thief)] as [(UInt32, Reference)] {
+                add(number, blobs: [number])
+                table.states[digest(number)]?.repository = repository
+                if number == retained { table.apply(.retained, to: digest(number)) }
+            }
+            #expect(await !table.mayCopy(from: key(1), to: key(2), dependencies))
+            table.states[digest(2)]?.isPublic = true
+            #expect(await !table.mayCopy(from: key(1), to: key(2), dependencies))
+            #expect(await table.mayCopy(from: key(2), to: key(1), dependencies))
+            table.states[digest(2)]?.repository = victim
+            #expect(await table.mayCopy(from: key(1), to: key(2), dependencies))
         }
-        #expect(table.mayCopy(from: key(1), to: key(2)), "both are the node's own")
-        table.apply(.retained, to: digest(retained))
-        #expect(!table.mayCopy(from: key(1), to: key(2)))
-        table.states[digest(1)]?.isPublic = true
-        #expect(table.mayCopy(from: key(1), to: key(2)))
-        table.states[digest(1)]?.isPublic = false
-        table.states[digest(2)]?.repository = try Reference("example.test/victim")
-        #expect(table.mayCopy(from: key(1), to: key(2)))
     }
 
     @Test func aPullProvesAccessOnlyUpToItsHighestLayer() async throws {

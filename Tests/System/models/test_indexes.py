@@ -10,7 +10,7 @@ import rig
 from rig.hub_cluster import REGISTRY, TIMEOUT
 
 from .support import (
-    MIB, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, sha256, tar)
+    MIB, TOKEN, WEIGHTS, Testbed, expect_at_most, expect_equal, expect_error, expect_files, expect_refusal, invert_bytes, sha256, tar)
 
 PARTS = "dev.chunkd.lazy-index.parts"
 
@@ -118,6 +118,19 @@ def test_borrowed_index(bed: Testbed) -> None:
     claim = bed.push_manifest(layers=layers, config=bed.push_blob(b"{}", "application/vnd.cncf.model.config.v1+json"),
                               annotations={"dev.chunkd.model.selected-from": indexed})
     expect_refusal(bed.node, "annotation", claim)
+
+
+@pytest.mark.parametrize("mebibytes", [0, 3])
+def test_copied_index(bed: Testbed, mebibytes: int) -> None:
+    """a repository with a file's signed index and none of its data does not get the file when its owner mounts it"""
+    files = {WEIGHTS: bed.weights(mebibytes)}
+    artifact = bed.push_modelpack(bed.raw_layers(files))
+    bed.node.control("image", "index", artifact, *signer(bed))
+    bed.registry_file(sha256(files[WEIGHTS])).write_bytes(bytes(len(files[WEIGHTS])))
+    expect_refusal(bed.node, "digest|match|sha256", artifact)
+    bed.publish(files, "gated")
+    expect_files(bed.node.mount(bed.reference, HF_TOKEN=TOKEN), files)
+    expect_refusal(bed.node, "digest|match|sha256", artifact)
 
 
 def test_invalid_index(bed: Testbed) -> None:

@@ -21,6 +21,8 @@ package final class ImageTable: RetainedImages {
         package var repository: Reference?
         /// Whether it is known to be shared with every node of the cluster.
         package var isPublic: Bool = false
+        /// On a node without peers, whether it needs no credentials; nil until that matters.
+        fileprivate var isAnonymous: Bool?
         /// Whether it has a layer that the registry alone would take minutes to deliver to a reader.
         package var leansOnPeers: Bool = false
 
@@ -67,15 +69,26 @@ package final class ImageTable: RetainedImages {
             }
     }
 
-    /// Whether one blob may get chunks from another. Anyone can bring a copy of an index that names a private image's chunks.
-    /// So they are never copied between repositories on behalf of a holder, neither from nor to what it only retains.
-    package func mayCopy(from source: BlobKey, to target: BlobKey) -> Bool {
-        let (hidden, targets) = (possiblyRetained, states.images(with: target))
-        let isForHolder = !hidden.isEmpty && targets.isSubset(of: hidden)
-        return states.images(with: source).contains { image in
-            guard isForHolder || hidden.contains(image), let state = states[image], !state.isPublic else { return true }
-            return state.repository.map { own in targets.contains { states[$0]?.repository?.name == own.name } } == true
+    /// Whether one blob may get chunks from another. Any image can list a chunk's digest, so the source must belong to a
+    /// public image, or to a repository that has the target too.
+    package func mayCopy(from source: BlobKey, to target: BlobKey, _ dependencies: ImageDependencies) async -> Bool {
+        let repositories = Set(states.images(with: target).compactMap { states[$0]?.repository?.name })
+        let images = states.images(with: source)
+        for state in images.lazy.compactMap({ self.states[$0] }) {
+            if state.isPublic || state.repository.map({ repositories.contains($0.name) }) == true { return true }
         }
+        // `isPublic` is what peers are told.
+        guard dependencies.cluster == nil else { return false }
+        for image in images where await isAnonymous(image, dependencies.registry) { return true }
+        return false
+    }
+
+    private func isAnonymous(_ image: Digest, _ registry: RegistryClient) async -> Bool {
+        if let known = states[image]?.isAnonymous { return known }
+        guard let repository = states[image]?.repository else { return false }
+        let found = await registry.isKnownAsAnonymous(repository.byDigest(image))
+        states[image]?.isAnonymous = found
+        return found
     }
 
     /// Makes an image the node's own. Returns whether it was retained or withheld.

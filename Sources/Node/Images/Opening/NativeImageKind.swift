@@ -62,21 +62,38 @@ struct NativeImageKind: ImageKind {
     func guideReadAhead() {}
 
     private func blob(_ blob: ChunkdImage.Blob, _ key: BlobKey, isNew: Bool) async throws -> BlobParts {
-        async let index = index(of: blob, isNew: isNew)
-        guard let digest = blob.seekTable else {
-            return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: nil)
+        guard isNew, ChunkIndex.count(inFileOf: blob.index.size) == 1 else {
+            async let index = index(of: blob, isNew: isNew)
+            async let table = seekTable(of: blob)
+            return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: try await table)
         }
+        // A file's checksum is enough to write such an index for a layer that has no other file.
+        let table = try await seekTable(of: blob)
+        let index = try await index(of: blob, isNew: true) { index, origin in
+            let parts = try BlobParts(blob, key: key, of: manifest, index: index, seek: table)
+            try await access?.requireData(of: parts, at: origin, for: manifest)
+        }
+        return try BlobParts(blob, key: key, of: manifest, index: index, seek: table)
+    }
+
+    private func seekTable(of blob: ChunkdImage.Blob) async throws -> [UInt8]? {
+        guard let digest = blob.seekTable else { return nil }
         let size = UInt64(try BlobParts.seekTableSize(blob))
-        async let table = small(.seek, digest, size: size) { try await seekTable(blob, size: size, $0) }
-        return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: try await table)
+        return try await small(.seek, digest, size: size) { try await seekTable(blob, size: size, $0) }
     }
 
     /// An index leads to the chunks on this node, and its digest is one of the image's diff IDs. So a manifest that pairs
     /// it with another blob has to supply it.
-    private func index(of blob: ChunkdImage.Blob, isNew: Bool) async throws -> [UInt8] {
+    /// - Parameter check: for an index from a repository, before it is stored.
+    private func index(
+        of blob: ChunkdImage.Blob, isNew: Bool, check: @Sendable ([UInt8], Reference) async throws -> Void = { _, _ in }
+    ) async throws -> [UInt8] {
         let isKnown: Bool = isNew ? await access?.isKnown(blob.pair, to: manifest.request) == true : true
         let bytes: [UInt8] = try await small(.index, blob.index.digest, size: blob.index.size, mayBeStored: isKnown) {
-            try await dependencies.registry(for: manifest).blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
+            let registry = dependencies.registry(for: manifest)
+            let index = try await registry.blob(blob.index, of: $0, limit: Limits.maxChunkIndexSize)
+            try await check(index, $0)
+            return index
         }
         if !isKnown { access?.note(blob.pair) }
         return bytes

@@ -8,6 +8,7 @@ import Downloads
 import FetchScheduling
 import Fetching
 import ImageState
+import Integrity
 import LazyIndex
 import LinuxSystem
 import Logging
@@ -32,6 +33,8 @@ package struct LazyIndexLoader: Sendable {
     package var onTaken: @Sendable (LayerPair) -> Void
     /// The layers that an image lists, and to which it has not proven access. Peers get nothing of them under its key.
     package var unproven: @Sendable (ResolvedManifest) async -> [OCIImage.Layer] = { _ in [] }
+    /// Throws unless the requested repository serves data that matches the index of a model's file.
+    package var requireData: @Sendable (BlobParts, ResolvedManifest) async throws -> Void = { _, _ in }
 
     package init(
         node: ImageDependencies, sources: IndexSources, loader: ManifestLoader, layers: KnownLayers,
@@ -162,7 +165,7 @@ package struct LazyIndexLoader: Sendable {
         guard await cluster.findsCompleteCopy(under: [key.id(of: BlobKey(blob: layer.diffID, index: index))]) else {
             return .notYet
         }
-        switch await offer(layer, parts, source.reader(parts.parts), for: manifest.request) {
+        switch await offer(layer, parts, source.reader(parts.parts), for: manifest, isProven: true) {
         case .taken(let attestation, isNew: true):
             var progress = Progress(manifest: await loader.located(manifest))
             progress.added = [layer.diffID]
@@ -247,13 +250,15 @@ package struct LazyIndexLoader: Sendable {
         let read: IndexSource.Reader = source.reader(
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.diffID]?.attestation })
         let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
-        let request: PullRequest = progress.manifest.request
+        let manifest = progress.manifest
+        // Peers and the indexer give an index only for a key. Anyone can put a copy into a repository.
+        let isProven = source.index.artifact == nil
         var results: [Offered] = await missing.concurrentMap(width: width) {
-            await offer($0.0, $0.1, read, for: request)
+            await offer($0.0, $0.1, read, for: manifest, isProven: isProven)
         }
         while results.contains(where: \.lacksRoom), await makeRoom() {
             results = await Array(zip(missing, results)).concurrentMap(width: width) { offered, result in
-                result.lacksRoom ? await offer(offered.0, offered.1, read, for: request) : result
+                result.lacksRoom ? await offer(offered.0, offered.1, read, for: manifest, isProven: isProven) : result
             }
         }
         var isTrusted: Bool?
@@ -375,9 +380,10 @@ package struct LazyIndexLoader: Sendable {
         return true
     }
 
+    /// - Parameter isProven: whether the request has shown its access to get the index.
     private func offer(
         _ layer: OCIImage.Layer, _ parts: LazyIndex.Layer, _ read: @escaping IndexSource.Reader,
-        for request: PullRequest
+        for manifest: ResolvedManifest, isProven: Bool
     ) async -> Offered {
         @Sendable func part(_ kind: LazyIndex.Kind) async throws -> [UInt8]? {
             switch (layer.file, kind) {
@@ -400,9 +406,15 @@ package struct LazyIndexLoader: Sendable {
                 try File.sealed(name: "headers", await headers ?? []),
                 try File.sealed(name: "voucher", await attestation),
             ]
-            if let chunks = try await chunks { files.append(try File.sealed(name: "index", chunks)) }
+            if let chunks = try await chunks {
+                if layer.isFile, !isProven {
+                    let index = try ResolvedManifest.LayerIndex(chunks, digest: SHA256.hash(chunks))
+                    try await requireData(try BlobParts(layer, index, nil, of: manifest), manifest)
+                }
+                files.append(try File.sealed(name: "index", chunks))
+            }
             let checkpoints: [UInt8]? = try await pendingCheckpoints
-            switch try await node.gate.offerLayer(layer.diffID, files, of: request.reference.name) {
+            switch try await node.gate.offerLayer(layer.diffID, files, of: manifest.request.reference.name) {
             case .untrusted: return .untrusted
             case .present: return .taken(attestation: try await attestation, isNew: false)
             case .taken:

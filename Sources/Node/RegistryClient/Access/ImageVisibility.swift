@@ -122,13 +122,24 @@ extension RegistryClient {
             await configuration.visibility?.note(.untested, on: reference)
             return false
         }
-        if !configuration.hasKubeletCredentials, configuration.routes == nil, !hasMirrors(reference.registry),
-            await configuration.requestCredentials?.credentials(for: reference.name).isEmpty != false,
-            await configuration.visibility?.verdict(on: reference) == nil
-        {
-            return true
-        }
+        if await hasNoOtherCredentials(reference) { return true }
         return await isServedAnonymously(reference, file: file)
+    }
+
+    /// The same without a request to the registry, so false if it would have to be asked.
+    package func isKnownAsAnonymous(_ reference: Reference) async -> Bool {
+        if await configuration.visibility?.verdict(on: reference) == .anonymous { return true }
+        guard reference.isInRegistry, await hasNoOtherCredentials(reference) else { return false }
+        return await hasNoConfiguredCredentials(reference)
+    }
+
+    /// Whether no pull, plugin or request can have supplied credentials for the image.
+    private func hasNoOtherCredentials(_ reference: Reference) async -> Bool {
+        let configuration = configuration
+        guard !configuration.hasKubeletCredentials, configuration.routes == nil, !hasMirrors(reference.registry),
+            await configuration.requestCredentials?.credentials(for: reference.name).isEmpty != false
+        else { return false }
+        return await configuration.visibility?.verdict(on: reference) == nil
     }
 
     /// The recorded verdict, or else a peer's report, or else whether the registry consents to a pull without any
