@@ -136,9 +136,7 @@ def roll_out(testbed: Testbed, image: Image, case: CloudCase, engine: str) -> di
 
 
 def two_nodes(bench: Bench, case: CloudCase, engine: str, programs: str | None = None) -> dict[str, Run]:
-    # Release 0.5.0 has another default.
-    settings = CHART_SETTINGS + ("\nindexer.store: cluster" if programs else "")
-    with cloud_disk.new_disk(), Testbed(bench, 2, REGIONAL, engine, settings, programs, zones="a") as testbed:
+    with cloud_disk.new_disk(), Testbed(bench, 2, REGIONAL, engine, CHART_SETTINGS, programs, zones="a") as testbed:
         try:
             results = roll_out(testbed, bench.real_image(case.image, is_indexed=False), case, engine)
         finally:
