@@ -3,9 +3,6 @@ package struct RemovedSetting: Sendable {
     package let key: String
     package let environmentName: String
     package let advice: String
-    /// Whether the key in a file is only a warning. The chart of release 0.5.0 writes it, and during a rollback this
-    /// release's pods must still start with that ConfigMap.
-    var isIgnoredInFile: Bool = false
 
     package static let all: [RemovedSetting] = [
         RemovedSetting(
@@ -25,8 +22,7 @@ package struct RemovedSetting: Sendable {
             advice: "delete it, since eviction stops at 90% of quota.highWater"),
         RemovedSetting(
             key: "indexer.store", environmentName: "CHUNKD_INDEXER_STORE",
-            advice: "delete it, since the indexer keeps its indexes itself; chunkctl image index pushes to a registry",
-            isIgnoredInFile: true),
+            advice: "delete it, since the indexer keeps its indexes itself; chunkctl image index pushes to a registry"),
         RemovedSetting(
             key: "gate.hashing", environmentName: "CHUNKD_HASHING",
             advice: "delete it, since chunkgate chooses by the CPU"),

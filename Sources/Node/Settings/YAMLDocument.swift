@@ -75,8 +75,7 @@ struct YAMLDocument {
                 }
                 try walk(section, prefix: path)
             } else if let removed = RemovedSetting.all.first(where: { $0.key == key }) {
-                guard removed.isIgnoredInFile else { throw removed.error(origin: "\(file):\(line)") }
-                warnings.append("\(key): \(removed.message)")
+                throw removed.error(origin: "\(file):\(line)")
             } else {
                 let known = SettingsTable.all.map(\.key) + ["registries"]
                 // A section, or a key in one.

@@ -265,16 +265,8 @@ private func error(_ yaml: String, environment: [String: String] = [:]) throws -
         #expect(!SettingsTable.all.contains { $0.key == removed.key || $0.environmentName == removed.environmentName })
         let variable = try error("", environment: [removed.environmentName: "1"])
         #expect(variable.origin == removed.environmentName && variable.message.contains(removed.advice))
-        guard removed.key != "indexer.store" else { return }
         let key = try error("\n\(removed.key): 1")
         #expect(key.key == removed.key && key.origin.hasSuffix(":2") && key.message.contains(removed.advice))
-    }
-
-    @Test(arguments: ["cluster", "registry"])
-    func theStoreThatThePreviousChartWroteIsOnlyAWarning(store: String) throws {
-        let given = try settings("indexer: {store: \(store), repository: r.example/indexes}")
-        #expect(given.indexer.repository == "r.example/indexes")
-        #expect(given.warnings.count == 1 && given.warnings[0].hasPrefix("indexer.store: this setting was removed; "))
     }
 
     @Test func whatAReloadTakesOverAndWhatNeedsARestartIsKnownByKey() throws {
