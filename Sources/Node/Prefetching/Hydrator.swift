@@ -23,6 +23,8 @@ package final class Hydrator {
     package private(set) var jobs: [Digest: UInt64] = [:]
     /// The images that were last requested for containers.
     package private(set) var requestedForContainers: [Digest] = []
+    /// The images whose mounts have all asked to be read on demand. `SpaceManager` decides on them.
+    package var onDemand: Set<Digest> = []
 
     package nonisolated init(_ fetchQueue: FetchEventQueue, _ table: ImageTable, _ settings: AgentSettings.Hydrate) {
         (self.fetchQueue, self.table) = (fetchQueue, table)
@@ -31,6 +33,7 @@ package final class Hydrator {
 
     /// Time from the mount of an image until the rest of it is fetched. Nil when it is not fetched.
     private func delay(_ state: ImageTable.State) -> Duration? {
+        if onDemand.contains(state.info.manifest) { return nil }
         if state.leansOnPeers { return .zero }
         if let repository = state.repository, settings.wholeImages.contains(where: { $0.matches(repository.name) }) {
             return .zero
