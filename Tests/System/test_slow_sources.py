@@ -137,6 +137,26 @@ def test_trace(scene):
 
 
 @pytest.mark.long
+def test_learned_trace_of_another_command(scene):
+    """It reads little. This container may read everything, which must not outlast a default liveness probe."""
+    layer = scene.layer(20)
+    image = scene.image(layer)
+    scene.containerd.pull(image)
+    (blob,) = scene.explained(image)["blobs"]
+    scene.containerd.remove(image)
+    rig.until(TIMEOUT, "the image is removed", lambda: image.manifest not in scene.host.images())
+    traced = scene.registry.push(f"{image.repository}:2", [layer])
+    index(traced, reuse=image)
+    path = scene.host.state / "agent/content" / f"{traced.manifest.removeprefix('sha256:')}.trace"
+    path.write_text(f"chunkd-trace 1.0\nimage {traced.manifest}\nblob {layer.diff_id} {blob['chunks']}\nruns 1\n0 3 2\n")
+    scene.registry.rate = SLOW
+    scene.containerd.pull(traced)
+    # The trace still shortens the wait.
+    assert MOST_MISSING / 3 < scene.missing(traced) <= 1.25 * MOST_MISSING, scene.explained(traced)
+    assert "learned access trace replayed" in scene.host.log("chunkd")
+
+
+@pytest.mark.long
 def test_retry_waits_too(scene):
     """containerd then has all snapshots, and chunkgate the image. Another image on the same base does not wait for it."""
     base = scene.layer(0.1)

@@ -10,7 +10,7 @@ package struct StartDemand: Sendable {
 
     private let index: ChunkIndex
     /// The chunks that may be read, in the order in which they are downloaded.
-    private let runs: [Range<Int>]
+    private var runs: [Range<Int>]
     private let share: Double
     /// Stored bytes per raw byte.
     private let ratio: Double
@@ -33,6 +33,17 @@ package struct StartDemand: Sendable {
             let first: Int = layout.comingAlong(with: (chunk..<chunk + 1).clamped(to: all)).lowerBound
             (runs, share) = ([first..<all.count, 0..<first], Self.assumedShare)
         }
+    }
+
+    /// What a start reads of a blob with a learned trace, which may come from another command of the image: the traced
+    /// chunks, and `assumedShare` of the others. The two are measured apart, since peers may have only the first.
+    package static func parts(of layout: BlobLayout, learned: [Range<Int>], position: Double) -> [StartDemand] {
+        var rest = StartDemand(layout, traced: nil, position: position)
+        // A stream is needed whole.
+        guard rest.share < 1 else { return [rest] }
+        let traced = RangeSet(learned)
+        rest.runs = rest.runs.flatMap { RangeSet($0).subtracting(traced).ranges }
+        return [StartDemand(layout, traced: learned, position: position), rest]
     }
 
     package func need(isResident: (Int) -> Bool) -> StartWait.Need {

@@ -14,6 +14,8 @@ import OCISpec
 package final class StartWaits {
     private typealias Flight = SingleFlight<Digest, StartWait.Verdict>.Flight
     private typealias Round = SingleFlight<Digest, BulkJob.Outcome>.Flight
+    /// A part of what the start reads, and the position of its blob.
+    private typealias Demand = (chunks: StartDemand, blob: Int)
 
     /// The time in which a fast source shows. Progress is watched closely then, and a request is held open.
     private static let promptTime: Duration = .seconds(1)
@@ -82,7 +84,7 @@ package final class StartWaits {
         let began: ContinuousClock.Instant = .now
         var hasTrace: Bool = replayer.tracedChunks[image] != nil
         var isSlow = false
-        var demands: [StartDemand] = demands(of: image, blobs, isSlow: false)
+        var demands = demands(of: image, blobs, isSlow: false)
         var wait = StartWait(Self.needs(demands, blobs), isUndisturbed: isUndisturbed, now: .zero)
         var (round, bytes, isLate): (Round?, [Double], Bool) = (nil, [], false)
         defer { round?.cancel() }
@@ -128,28 +130,33 @@ package final class StartWaits {
         return wait.verdict == .fail ? .fail : .proceed
     }
 
-    private func demands(of image: Digest, _ blobs: [BlobProgress], isSlow: Bool) -> [StartDemand] {
+    private func demands(of image: Digest, _ blobs: [BlobProgress], isSlow: Bool) -> [Demand] {
         // Nodes that pull together sample the same chunks, so that the registry sends them once. A later node takes
         // others, or the earlier samples would make its peers look like a fast source of everything.
         let position: Double = ((WallClock.seconds / 10).rounded(.down) * 0.618).truncatingRemainder(dividingBy: 1)
         // Without hydration, the node downloads nothing on a guess.
         let guesses = hydrator.hydrates(image) && fits(image)
-        return blobs.map {
-            let unknown: [Range<Int>]? = !guesses ? [] : isSlow ? [0..<$0.layout.index.count] : nil
-            return StartDemand($0.layout, traced: replayer.tracedChunks[image]?[$0.key] ?? unknown, position: position)
+        let trace = replayer.tracedChunks[image]
+        return blobs.indices.flatMap { number -> [Demand] in
+            let (layout, traced) = (blobs[number].layout, trace?.runs[blobs[number].key])
+            if let traced, trace?.isLearned == true, guesses {
+                return StartDemand.parts(of: layout, learned: traced, position: position).map { ($0, number) }
+            }
+            let unknown: [Range<Int>]? = !guesses ? [] : isSlow ? [0..<layout.index.count] : nil
+            return [(StartDemand(layout, traced: traced ?? unknown, position: position), number)]
         }
     }
 
-    private static func needs(_ demands: [StartDemand], _ blobs: [BlobProgress]) -> [StartWait.Need] {
-        zip(demands, blobs).map { $0.need(isResident: $1.isResident) }
+    private static func needs(_ demands: [Demand], _ blobs: [BlobProgress]) -> [StartWait.Need] {
+        demands.map { $0.chunks.need(isResident: blobs[$0.blob].isResident) }
     }
 
     private func fetch(
-        _ bytes: [Double], of image: Digest, _ demands: [StartDemand], _ blobs: [BlobProgress], isLate: Bool
+        _ bytes: [Double], of image: Digest, _ demands: [Demand], _ blobs: [BlobProgress], isLate: Bool
     ) -> Round {
-        let portions: [FetchEventQueue.Portion] = blobs.indices.flatMap { number in
-            demands[number].next(bytes: bytes[number], isResident: blobs[number].isResident)
-                .map { FetchEventQueue.Portion(blobs[number].key, $0) }
+        let portions: [FetchEventQueue.Portion] = zip(demands, bytes).flatMap { demand, bytes in
+            demand.chunks.next(bytes: bytes, isResident: blobs[demand.blob].isResident)
+                .map { FetchEventQueue.Portion(blobs[demand.blob].key, $0) }
         }
         return SingleFlight<Digest, BulkJob.Outcome>().begin(image) { [queue = dependencies.fetchQueue] in
             await queue.fetchForStart(portions, isLate: isLate)

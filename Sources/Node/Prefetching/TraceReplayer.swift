@@ -38,7 +38,7 @@ package final class TraceReplayer {
     private var replays: [Digest: Task<Void, Never>] = [:]
     /// By image, what its trace says that a start reads and that may still be absent. A blob is missing if the trace
     /// cannot tell: a learned one may come from an earlier build.
-    private(set) var tracedChunks: [Digest: [BlobKey: [Range<Int>]]] = [:]
+    private(set) var tracedChunks: [Digest: (runs: [BlobKey: [Range<Int>]], isLearned: Bool)] = [:]
 
     package nonisolated init(
         _ dependencies: ImageDependencies, _ finder: TraceFinder, _ learner: TraceLearner, isEnabled: Bool
@@ -131,11 +131,11 @@ package final class TraceReplayer {
         let keys = manifest.keys
         var traced: [BlobKey: [Range<Int>]] = isLearned ? [:] : keys.reduce(into: [:]) { $0[$1] = [] }
         for run in trace.runs { traced[keys[run.blob], default: []].append(run.chunks) }
-        tracedChunks[manifest.digest] = traced
+        tracedChunks[manifest.digest] = (traced, isLearned)
         let outcome = await dependencies.fetchQueue.replay(
             trace.runs.map { .init(keys[$0.blob], $0.chunks) }, isLearned: isLearned)
         if Task.isCancelled { return .stopped }
-        if outcome.failed == 0 { tracedChunks[manifest.digest] = traced.mapValues { _ in [] } }
+        if outcome.failed == 0 { tracedChunks[manifest.digest]?.runs = traced.mapValues { _ in [] } }
         dependencies.metrics.events.note(
             .traceReplayed, image,
             "\(outcome.asked) of \(trace.chunkCount) chunks were not cached and were requested"

@@ -106,6 +106,17 @@ import Testing
         #expect(demand.next(bytes: 3 * 4096) { _ in false } == [98..<100, 0..<1])
     }
 
+    @Test func aLearnedTraceLeavesTheOtherChunksInTheWait() throws {
+        let layout = Blobs.layout(chunks: 100, size: 4096)
+        let parts = StartDemand.parts(of: layout, learned: [99..<100, 1..<20], position: 0.985)
+        #expect(parts.map { $0.need { _ in false }.bytes / 4096 } == [20, 20])
+        #expect(
+            parts.map { $0.next(bytes: 3 * 4096) { _ in false } } == [[99..<100, 1..<3], [98..<99, 0..<1, 20..<21]])
+        let stream = try #require(BlobLayout(layout.index, archive: [.init(chunks: 0..<100, stored: 0..<204_800)]))
+        #expect(
+            StartDemand.parts(of: stream, learned: [], position: 0).map { $0.need { _ in false }.bytes } == [204_800])
+    }
+
     @Test func aStreamIsNeededWhole() throws {
         let index: ChunkIndex = Blobs.layout(chunks: 100, size: 4096).index
         let layout = try #require(BlobLayout(index, archive: [.init(chunks: 0..<100, stored: 0..<204_800)]))
