@@ -51,7 +51,10 @@ package final class Hydrator {
             let state = table.states[digest], let delay = delay(state), jobs[digest] == nil,
             state.info.blobs.contains(where: { !$0.fullyCached && $0.residentCount < $0.chunkCount })
         else { return }
-        jobs[digest] = fetchQueue.hydrate(state.keys, after: delay)
+        let job = fetchQueue.hydrate(state.keys, after: delay)
+        jobs[digest] = job
+        // Only containers use partial images. After a restart, the delay lets the agent find its peers.
+        if state.info.isPartial { fetchQueue.post(.hasten(job, delay, exposed: delay)) }
     }
 
     package func stop(_ digest: Digest) {
@@ -59,10 +62,12 @@ package final class Hydrator {
     }
 
     /// Brings the hydration of an image forward, since a container depends on its sources until it is complete. Until
-    /// that container has started, optional work yields to it.
+    /// that container has started, optional work yields to it. Layers that no peer has are not optional.
     package func hasten(_ digest: Digest) {
         fetchQueue.optionalWork.noteAwaitedWork()
-        if let job: UInt64 = jobs[digest] { fetchQueue.post(.hasten(job, settings.containerDelay)) }
+        guard let job = jobs[digest] else { return }
+        let exposed = settings.isDelayAutomatic ? .zero : settings.delay
+        fetchQueue.post(.hasten(job, settings.containerDelay, exposed: exposed))
     }
 
     package func noteRequestedForContainers(_ digest: Digest) {

@@ -50,6 +50,11 @@ package final class PeerChunkSource: PeerFetcher {
         return plans
     }
 
+    package func knowsCompleteCopy(of blob: BlobKey) -> Bool {
+        guard let id = blobs.begin([], of: blob) else { return false }
+        return view.isCompleteOnPeer(id) || view.hasHolders.load(ordering: .relaxed) && view.isCompleteOnHolders(id)
+    }
+
     /// Time after its start in which a node may not have found the peers of its images yet. A registry's refusal is not
     /// final until then.
     private static let joinTime: Duration = .seconds(10)

@@ -47,19 +47,30 @@ package struct BulkJob {
         package init() {}
     }
 
+    /// The hydration of a container's image. A blob that no peer has is *exposed*: the container depends on its
+    /// repository until it is complete, which must take no longer than containerd's download would.
+    struct Exposure {
+        /// Their portions come first.
+        var blobs: Set<BlobID> = []
+        var nextCheck: Duration = .zero
+        /// The other blobs are not requested before this time.
+        var othersNotBefore: Duration
+    }
+
     /// A start is over when no new chunk has been read for `quiet`, and at the latest after `longest`.
     private static let start: (quiet: Duration, longest: Duration) = (.seconds(1), .seconds(10))
 
     let id: UInt64
     let kind: Kind
     /// Chunks of one blob each; nil means all of them.
-    let portions: [(blob: BlobID, chunks: Range<Int>?)]
+    var portions: [(blob: BlobID, chunks: Range<Int>?)]
     /// The job does nothing before this time.
     var notBefore: Duration
     /// False for a hydration that begins at once, because its image needs it.
     var isOptional: Bool = true
     /// The time at which a hydration stops yielding to a starting program; nil until it first does.
     var yieldsUntil: Duration?
+    var exposure: Exposure?
     /// Next chunk to look at: the `offset`-th of a portion.
     var portion = 0
     var offset = 0
@@ -72,6 +83,17 @@ package struct BulkJob {
 
     /// Whether all chunks were looked at.
     var isAtEnd: Bool { portion >= portions.count }
+
+    /// Whether the next chunks are of an exposed blob.
+    var isUrgent: Bool { !isAtEnd && exposure?.blobs.contains(portions[portion].blob) == true }
+
+    /// Begins a new pass, with these blobs first, if they differ from the present ones.
+    mutating func setExposed(_ blobs: Set<BlobID>) {
+        guard blobs != exposure?.blobs else { return }
+        exposure?.blobs = blobs
+        portions = portions.filter { blobs.contains($0.blob) } + portions.filter { !blobs.contains($0.blob) }
+        restart(at: notBefore)
+    }
 
     func covers(_ blob: BlobID) -> Bool { portions.contains { $0.blob == blob } }
 

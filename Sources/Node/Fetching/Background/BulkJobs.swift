@@ -11,6 +11,9 @@ struct BulkJobs {
     /// Pause after which a hydration that could not get everything tries again.
     static let hydrationPause = Duration.seconds(30)
 
+    /// Time between two checks of which blobs peers have.
+    private static let exposureInterval = Duration.milliseconds(250)
+
     /// Limit of hydration jobs that are looked at in a turn. They take the link one after the other anyway.
     static let maxHydrating: Int = 64
 
@@ -22,6 +25,8 @@ struct BulkJobs {
     /// Hydration jobs that wait for their time or for a slot. They cost a miss nothing.
     private var resting = RestingJobs()
     private var pacer: HydrationPacer
+    /// For exposed blobs, unless `hydrate.rate` is set. It only makes them wait for readers.
+    private var urgentPacer = HydrationPacer(bytesPerSecond: nil, largestChunk: Limits.maxChunkSize)
     /// `hydrate.rate`. Nil is unlimited, and then hydration does not yield the disk either.
     private var hydrationRate: UInt64?
     private var disk = HydrationDiskShare()
@@ -87,13 +92,32 @@ struct BulkJobs {
         }
     }
 
-    mutating func hasten(_ id: UInt64, to time: Duration) {
+    /// Makes a hydration that of a container's image, and lets it begin by this time.
+    /// - Parameter exposedTime: an earlier time for its exposed blobs.
+    mutating func hasten(_ id: UInt64, to time: Duration, exposedTo exposedTime: Duration? = nil) {
+        func change(_ job: inout BulkJob) {
+            var exposure = job.exposure ?? BulkJob.Exposure(othersNotBefore: job.notBefore)
+            exposure.othersNotBefore = min(exposure.othersNotBefore, time)
+            job.exposure = exposure
+            job.notBefore = min(job.notBefore, exposedTime ?? time)
+        }
         if var job: BulkJob = resting.remove(id) {
-            job.notBefore = min(job.notBefore, time)
+            change(&job)
             return resting.add(job)
         }
-        guard let number = jobs.firstIndex(where: { $0.id == id }) else { return }
-        jobs[number].notBefore = min(jobs[number].notBefore, time)
+        if let number = jobs.firstIndex(where: { $0.id == id }) { change(&jobs[number]) }
+    }
+
+    /// Updates the exposed blobs of the running hydrations, since peers come and go.
+    mutating func updateExposure(_ blobTable: FetchBlobTable, now: Duration, isOnPeer: (BlobKey) -> Bool) {
+        for number in jobs.indices {
+            guard let exposure = jobs[number].exposure, exposure.nextCheck <= now else { continue }
+            jobs[number].exposure?.nextCheck = now + Self.exposureInterval
+            let blobs = jobs[number].portions.map(\.blob).filter {
+                blobTable[$0].description != nil && !blobTable[$0].isComplete && !isOnPeer(blobTable[$0].key)
+            }
+            jobs[number].setExposed(Set(blobs))
+        }
     }
 
     mutating func stop(_ id: UInt64) {
@@ -199,38 +223,48 @@ struct BulkJobs {
         }
         if kind == .retention, optionalWork.mustWait { return nil }
         var bytes = Int.max
+        let isPaced = !jobs[number].isUrgent || !usesIdleDisk
         if kind == .hydration {
             guard hydrationAllowed?.contains(jobs[number].id) ?? true else {
                 jobs[number].notBefore = now + .seconds(1)
                 return nil
             }
-            if disk.isBehind(now: now) { return nil }
-            // A starting program needs the link, except while it waits for a distant source.
-            if jobs[number].yieldsToStart(blobTable, now: now), !link.isFar || scheduler.urgentDemand == 0 {
-                return nil
+            if isPaced, disk.isBehind(now: now) { return nil }
+            if !jobs[number].isUrgent {
+                guard now >= jobs[number].exposure?.othersNotBefore ?? .zero else { return nil }
+                // A starting program needs the link, except while it waits for a distant source.
+                if jobs[number].yieldsToStart(blobTable, now: now), !link.isFar || scheduler.urgentDemand == 0 {
+                    return nil
+                }
+                if jobs[number].isOptional, optionalWork.mustWait { return nil }
+                // Images are hydrated one after the other, rather than a little of each.
+                guard scheduler.pendingBackground < window else { return nil }
             }
-            if jobs[number].isOptional, optionalWork.mustWait { return nil }
-            // Images are hydrated one after the other, rather than a little of each.
-            guard scheduler.pendingBackground < window else { return nil }
             // A distant link is idle while readers wait, unless their read-ahead fills it.
             let isReadingAhead: Bool =
                 scheduler.pendingSpeculative > scheduler.pendingReplay + scheduler.pendingBackground
             let readers: Int = scheduler.pausesBackground(of: blob) || isReadingAhead ? scheduler.urgentDemand : 0
-            bytes = pacer.allowance(pendingDemand: readers + scheduler.pendingReplay, now: now)
+            let demand = readers + scheduler.pendingReplay
+            bytes =
+                isPaced
+                ? pacer.allowance(pendingDemand: demand, now: now)
+                : urgentPacer.allowance(pendingDemand: demand, now: now)
             let inFlight: Int = jobs[number].outstanding.reduce(0) {
                 $0 + (blobTable[$1.blob].description?.layout.index[$1.chunk].size ?? 0)
             }
             let roundTrip: Int = link.isFar ? link.bandwidthDelayBytes : 0
             bytes = min(
                 bytes, jobs[number].hydrationWindow.room(inFlight: inFlight, roundTripBytes: roundTrip, now: now))
-            if hydrationRate != nil { bytes = min(bytes, disk.room(inFlight: inFlight, roundTripBytes: roundTrip)) }
+            if isPaced, hydrationRate != nil {
+                bytes = min(bytes, disk.room(inFlight: inFlight, roundTripBytes: roundTrip))
+            }
             guard bytes > 0 else { return nil }
         }
         let next = jobs[number].next(blobTable, count: room, bytes: bytes, isPending: { scheduler.isPending($0) })
         guard !next.keys.isEmpty else { return nil }
         switch kind {
         case .hydration:
-            pacer.take(next.bytes)
+            if isPaced { pacer.take(next.bytes) }
             metrics.hydratedBytes.increment(by: UInt64(next.bytes))
         case .replay:
             metrics.traces.chunks.increment(by: UInt64(next.keys.count))
@@ -274,7 +308,8 @@ struct BulkJobs {
         jobs[job].outcome.filled += 1
         jobs[job].outcome.rawBytes += size
         jobs[job].hydrationWindow.noteDelivered(Int(size), now: now)
-        if jobs[job].kind == .hydration, hydrationRate != nil {
+        let isPaced = !usesIdleDisk || jobs[job].exposure?.blobs.contains(key.blob) != true
+        if jobs[job].kind == .hydration, isPaced, hydrationRate != nil {
             disk.noteWritten(Int(size), now: now)
             lastHydrated = key
         }

@@ -666,7 +666,7 @@ package final class FetchEngine {
         switch command {
         case .startBulk(let request): bulk.start(request, &blobTable, now: now)
         case .stopBulk(let job): bulk.stop(job)
-        case .hasten(let job, let delay): bulk.hasten(job, to: now + delay)
+        case .hasten(let job, let delay, let exposed): bulk.hasten(job, to: now + delay, exposedTo: now + exposed)
         case .holdHydration(let exceptions): bulk.hydrationAllowed = exceptions
         case .hydrationRate(let rate, let usesIdleDisk):
             bulk.usesIdleDisk = usesIdleDisk
@@ -684,6 +684,7 @@ package final class FetchEngine {
     private func runBulkJobs() {
         guard gate != nil else { return }
         bulk.rotate(now: now)
+        bulk.updateExposure(blobTable, now: now) { sources.peers?.knowsCompleteCopy(of: $0) == true }
         for job in bulk.due(at: now) {
             guard let (keys, rank) = bulk.batch(of: job, blobTable, scheduler, recordings, now: now) else { continue }
             perform(.want(keys, rank, repair: false))

@@ -83,8 +83,8 @@ extension FetchEventQueue {
     package enum Command: Sendable {
         case startBulk(BulkRequest)
         case stopBulk(UInt64)
-        /// Lets a waiting job begin within this time.
-        case hasten(UInt64, Duration)
+        /// Lets the hydration of a container's image begin within this time, or the second for blobs that no peer has.
+        case hasten(UInt64, Duration, exposed: Duration)
         /// Pauses all other hydration jobs, since the disk is nearly full; nil pauses none. Chunks that a reader or an
         /// operator asks for are still fetched.
         case holdHydration(except: Set<UInt64>?)

@@ -9,6 +9,9 @@ package protocol PeerFetcher: ChunkSource {
     /// must not block.
     func plan(_ chunks: [(chunk: Int, rank: FetchRank)], of blob: BlobKey, layout: BlobLayout) -> [PeerSelector.Plan]
 
+    /// Whether a live peer, or the holders together, are known to have all of a blob. Never blocks.
+    func knowsCompleteCopy(of blob: BlobKey) -> Bool
+
     /// Tells a peer that it sent wrong bytes for this chunk, and asks it for nothing more. Never blocks.
     func complain(to peer: NodeName, of blob: BlobKey, chunk: Int)
 

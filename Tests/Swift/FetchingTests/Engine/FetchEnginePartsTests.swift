@@ -364,6 +364,32 @@ import Zstandard
         #expect(bulk.batch(of: 0, blobTable, scheduler, recordings, now: .seconds(2))?.keys == keys(blob, 0, 1, 2, 3))
     }
 
+    @Test mutating func aLayerThatNoPeerHasIsHydratedAtOnce() throws {
+        let (shared, exposed) = (try addBlob(1), try addBlob(2))
+        let work = OptionalWork(processors: 2, now: { .zero }, usage: { nil })
+        work.noteAwaitedWork()
+        var bulk = BulkJobs(hydrationRate: 1, optionalWork: work, metrics: metrics)
+        bulk.usesIdleDisk = true
+        let portions = [shared, exposed].map { FetchEventQueue.Portion(blobTable[$0].key) }
+        bulk.start(.init(id: 1, kind: .hydration, portions: portions, delay: .seconds(10)), &blobTable, now: .zero)
+        bulk.hasten(1, to: .seconds(1), exposedTo: .zero)
+        blobTable[exposed].noteAccess(0, isMiss: false, now: .zero)
+        func requested(until milliseconds: Int, peersHave: [BlobID]) -> [ChunkKey] {
+            // The pacer rests during the first call that reaches it.
+            [milliseconds - 100, milliseconds - 50, milliseconds].flatMap { time -> [ChunkKey] in
+                let now = Duration.milliseconds(time)
+                bulk.updateExposure(blobTable, now: now) { peersHave.map { blobTable[$0].key }.contains($0) }
+                let keys = bulk.due(at: now).flatMap {
+                    bulk.batch(of: $0, blobTable, scheduler, Recordings(), now: now)?.keys ?? []
+                }
+                for key in keys { blobTable[key.blob].setResident(key.chunk) }
+                return keys
+            }
+        }
+        #expect(requested(until: 100, peersHave: [shared, exposed]) == [])
+        #expect(requested(until: 500, peersHave: [shared]) == keys(exposed, 0, 1, 2, 3))
+    }
+
     /// The delay of the hydration, the second of the last new read, and the second of the first batch.
     @Test(arguments: [(1, 3, 5), (1, 99, 12), (0, 99, 2)])
     mutating func hydrationYieldsToAStartForALimitedTime(delay: Int, lastRead: Int, expected: Int) throws {
