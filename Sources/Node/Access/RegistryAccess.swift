@@ -37,12 +37,16 @@ struct RegistryAccess {
     /// Throws if the pull would leave an incomplete layer of a private image that no host gives the agent.
     func requireReadable(_ manifest: ResolvedManifest) async throws {
         let image: Reference = manifest.request.reference
-        let registry: RegistryClient = dependencies.registry
+        var registry: RegistryClient = dependencies.registry
         guard let sampling: Sampling = manifest.sampling, let layer = await largestIncompleteLayer(of: manifest) else {
             return
         }
         if sampling.recordedKey(of: layer.digest) != nil { return }
         if case .pull(isKept: true) = sampling.reader.role, await sampling.samples[layer.digest] != nil { return }
+        // The credentials of other pulls may be revoked at any time.
+        if case .pull(isKept: false) = sampling.reader.role {
+            registry = registry.acting(for: Requester(nodeFor: image))
+        }
         do { try await prover.prove(.grant(layer, to: registry), at: image) } catch let error as RegistryError
             where error.isOutage && !registry.hasMirrors(image.registry)
         {

@@ -15,7 +15,7 @@ package struct MirrorPull: Sendable {
     package let image: Reference
     /// Nil if only a tag was resolved.
     package let document: FetchedManifest?
-    /// The pull's credentials, if they were accepted.
+    /// The pull's credentials, if they were accepted, and stay until its image is complete.
     package let credential: RegistryCredential?
     /// Has only the pull's credentials.
     package let client: RegistryClient
@@ -181,7 +181,10 @@ extension MirrorService {
         var credential: RegistryCredential? = access.credential
         // A mirror that ignores credentials must not let wrong ones displace those that work.
         if consent == .refused, await !access.client.hasMirrorAskedForCredentials(image.registry) { credential = nil }
-        if let credential { await access.client.pullCredentials?.store(credential, for: image) }
+        if let accepted = credential, let store = access.client.pullCredentials, await !store.pin(accepted, for: image)
+        {
+            credential = nil
+        }
         var keys = PullKeys()
         keys.recorded = recorded
         if let recorder = keyRecorder(access, image) { keys.note = { await recorder.note($0, $1) } }

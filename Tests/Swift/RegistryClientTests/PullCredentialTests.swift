@@ -81,6 +81,35 @@ import Testing
         #expect(await store.credentials(for: "r.example/a2") == [.user("x")])
     }
 
+    @Test("no pull displaces a pinned one, and a pull that finds no room is told so") func pins() async throws {
+        let (image, limit) = (try Reference("r.example/app@\(FakeRegistry.digest)"), PullCredentialStore.maxPinned)
+        let store = store(.memory)
+        for job in 0..<limit + 9 {
+            #expect(await store.pin(.user("\(job)"), for: image, now: Double(job)) == (job < limit))
+        }
+        #expect(store.repositoriesWithUnpinnedPulls(since: Double(limit)) == [image.name])
+        for number in 1...PullCredentialStore.maxRepositories {
+            await store.store(.user("x"), for: try Reference("r.example/a\(number)"), now: 100)
+        }
+        func users(_ jobs: Range<Int>) -> [RegistryCredential] { jobs.reversed().map { .user("\($0)") } }
+        #expect(await store.credentials(for: image.name) == users(limit + 5..<limit + 9) + users(0..<limit))
+        await store.release(store.pins().filter { $0.pulledAt > 0 })
+        #expect(await store.credentials(for: image.name) == users(limit + 5..<limit + 9) + users(0..<1))
+        #expect(await store.pin(.user("next"), for: image))
+    }
+
+    @Test("pins survive a restart, beside the credentials of earlier releases") func storedPins() async throws {
+        let image = try Reference("r.example/app@\(FakeRegistry.digest)")
+        try directory.write(
+            "pull-credentials.json",
+            #"{"r.example/app":{"credentials":[{"username":"old","password":"p"}],"pulledAt":1}}"#)
+        #expect(await store().pin(.user("first"), for: image))
+        for job in 1...5 { await store().store(.user("\(job)"), for: image) }
+        let expected = ["5", "4", "3", "2", "first"].map(RegistryCredential.user)
+        #expect(await store().credentials(for: image.name) == expected + [.password(username: "old", password: "p")])
+        #expect(await !store().pin(.user(String(repeating: "x", count: 9000)), for: image))
+    }
+
     @Test("a damaged file is replaced at the next pull") func damage() async throws {
         let image: Reference = try Reference("r.example/app")
         await store().store(.user("one"), for: image)

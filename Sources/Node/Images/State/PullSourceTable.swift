@@ -94,6 +94,16 @@ struct PullSourceTable {
         return found
     }
 
+    /// Whether a pull at this time may still have to read its repository.
+    /// - Parameter incomplete: the names of the node's incomplete blobs.
+    func needsCredential(
+        _ key: Key, pulledAt: Double, incomplete: Set<Digest>, now: Double, isOnNode: (Layer) -> Bool
+    ) -> Bool {
+        let isRecent = abs(now - pulledAt) < Self.gracePeriod
+        guard let layers = pulls[key]?.layers else { return isRecent }
+        return layers.contains { isOnNode($0) ? incomplete.contains($0.name) : isRecent }
+    }
+
     private mutating func set(_ key: Key, _ pull: Pull?) {
         pulls[key] = pull
         changed.insert(key)

@@ -128,6 +128,14 @@ package final class PullSources {
     package func unseenPart(of pull: ReusingPull, beganAt: Double?) async -> ReusingPull? {
         var unseen: ReusingPull = pull
         if keepsCredentials {
+            // containerd's leases may have whole seconds.
+            let repositories = unpinnedRepositories(since: (beganAt ?? WallClock.seconds) - 1)
+            if sourceTable.pulls.keys.contains(where: {
+                repositories.contains($0.repository) && mayHave(pull.chain, $0)
+            }) {
+                unseen.images = [nil]
+                return unseen
+            }
             if outage.wasOver(at: .now - Self.age(beganAt)) { return nil }
             await load()
             let seen = sourceTable.pulls.filter { $1.isActive && mayHave(pull.chain, $0) }.keys
@@ -137,6 +145,20 @@ package final class PullSources {
     }
 
     package func judge(_ pull: ReusingPull) async -> ReusingPull.Verdict { await reused.judge(pull, self) }
+
+    /// Completes a native image whose pull could not pin its credential. containerd gets other such images instead.
+    package func judgeStart(of image: Digest) async -> ReusingPull.Verdict {
+        guard keepsCredentials, let repository = table.states[image]?.repository,
+            unpinnedRepositories(since: WallClock.seconds - PullSourceTable.gracePeriod).contains(repository.name)
+        else { return .proceed }
+        var pull = ReusingPull(chain: image, origin: image, image: repository)
+        pull.images = [nil]
+        return await judge(pull)
+    }
+
+    private func unpinnedRepositories(since time: Double) -> Set<String> {
+        dependencies.registry.pullCredentials?.repositoriesWithUnpinnedPulls(since: time) ?? []
+    }
 
     private func mayHave(_ chain: Digest, _ key: PullSourceTable.Key) -> Bool {
         sourceTable.pulls[key]?.layers?.contains { $0.chain ?? chain == chain } ?? true
@@ -174,6 +196,7 @@ package final class PullSources {
         nextMaintenance = .now + Self.maintenanceInterval
         callers.expire()
         await load()
+        await releaseCredentials()
         guard sourceTable.hasActive else { return }
         lookups.subtract(exchange(&postponed, with: []))
         await refresh()
@@ -182,6 +205,23 @@ package final class PullSources {
         sourceTable.expire(now: WallClock.seconds, isOnNode: isOnNode)
         lookups.formIntersection(sourceTable.unresolved)
         await save()
+    }
+
+    /// Unpins the credentials of the pulls whose images are complete or gone.
+    private func releaseCredentials() async {
+        guard let store = dependencies.registry.pullCredentials, case let pins = await store.pins(), !pins.isEmpty,
+            await table.readListings(dependencies), case let generation = table.states.generation,
+            let images = await toleratingAbsence(
+                "cannot list chunkgate's images", { try await dependencies.gate.list() }),
+            table.isComplete, table.states.generation == generation
+        else { return }
+        let incomplete = Set(images.flatMap(\.blobs).filter { !$0.fullyCached }.map(\.digest))
+        await store.release(
+            pins.filter {
+                !sourceTable.needsCredential(
+                    PullSourceTable.Key($0.repository, $0.image), pulledAt: $0.pulledAt, incomplete: incomplete,
+                    now: WallClock.seconds, isOnNode: isOnNode)
+            })
     }
 
     /// The repositories from which these incomplete blobs may have to be read, so that their credentials must stay.

@@ -1,11 +1,23 @@
+import ChunkCore
 import LinuxSystem
 import OCISpec
 import Synchronization
 
 /// The credentials with which containerd pulled from each repository, for later reads of that repository:
 /// docs/internals/formats/store.md, "Stored credentials". A second store has those of requests. Thread-safe.
+///
+/// A pull *pins* its credential, which then stays until `release` finds that pull's image complete. Other credentials also
+/// leave when newer ones need their room. All of a repository's leave with `keep`.
 package final class PullCredentialStore: Sendable {
     package enum Storage: Sendable { case off, memory, disk }
+
+    /// A pull of a manifest or an image index that has pinned a credential.
+    package struct Pin: Hashable, Sendable {
+        package let repository: String
+        package let image: Digest
+        /// In Unix seconds.
+        package let pulledAt: Double
+    }
 
     private struct Password: Codable, Equatable {
         var username: String
@@ -14,6 +26,8 @@ package final class PullCredentialStore: Sendable {
         var kind: Kind?
         /// True for a volume's, which the kubelet presents again at every mount.
         var isOfVolume: Bool?
+        /// The times of the pulls that have pinned it, by their digests. Nil instead of empty.
+        var pins: [String: Double]?
 
         enum Kind: String, Codable { case identityToken, bearer }
 
@@ -25,7 +39,9 @@ package final class PullCredentialStore: Sendable {
             }
         }
 
-        var size: Int { username.utf8.count + password.utf8.count }
+        var size: Int { username.utf8.count + password.utf8.count + (pins?.count ?? 0) * pinBytes }
+
+        func isSame(as other: Password) -> Bool { credential == other.credential && isOfVolume == other.isOfVolume }
 
         var credential: RegistryCredential {
             switch kind {
@@ -41,18 +57,27 @@ package final class PullCredentialStore: Sendable {
         var credentials: [Password]
         /// Unix time of the last pull, in seconds.
         var pulledAt: Double
+
+        var pinned: [Password] { credentials.filter { $0.pins != nil } }
     }
 
     private struct Usage {
+        /// By repository, the Unix time of the last pull that could not pin its credential.
+        var unpinned: [String: Double] = [:]
         var needed: Set<String> = []
         var checked: ContinuousClock.Instant?
     }
 
-    /// Limits of credentials per repository. Tenants use different ones, and one may be revoked. Jobs that each bring a
-    /// new token under one user name displace only each other's.
+    /// Limits of a repository's credentials that are not pinned. Tenants use different ones, and one may be revoked. Jobs
+    /// that each bring a new token under one user name displace only each other's.
     static let maxPerRepository: Int = 16
     static let maxPerUser: Int = 4
     private static let maxRepositoryBytes: Int = 32 << 10
+    /// Limit of a repository's pinned credentials. A read may have to try each.
+    static let maxPinned: Int = 32
+    /// They leave room for the newest credential, which may be the only one that still works.
+    private static let maxPinnedBytes: Int = maxRepositoryBytes - maxCredentialBytes
+    private static let pinBytes: Int = 96
     /// Limit of repositories: 256 × 32 KiB is 8 MiB.
     static let maxRepositories: Int = 256
     private static let maxCredentialBytes: Int = 8 << 10
@@ -80,34 +105,99 @@ package final class PullCredentialStore: Sendable {
     ) async {
         var marked = Password(credential)
         if isOfVolume { marked.isOfVolume = true }
-        let accepted = marked
-        guard storage != .off, accepted.size <= Self.maxCredentialBytes else { return }
+        await store(marked, for: image, pinning: nil, now: now)
+    }
+
+    /// Stores the credential of a pull, and pins it until that pull's image is complete.
+    /// - Parameter image: the manifest or image index, by its digest.
+    /// - Returns: false if the credential may be lost before then, so that the pull must not be lazy.
+    package func pin(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async
+        -> Bool
+    {
+        guard storage != .off else { return false }
+        let (password, digest) = (Password(credential), image.digest?.description)
+        await store(password, for: image, pinning: digest, now: now)
+        let stored = await file.read()[image.name]?.credentials.first { $0.isSame(as: password) }
+        if let digest, stored?.pins?[digest] != nil, problem == nil { return true }
+        usage.withLock { usage in
+            if usage.unpinned.count >= Self.maxRepositories,
+                let oldest = usage.unpinned.min(by: { $0.value < $1.value })
+            {
+                usage.unpinned[oldest.key] = nil
+            }
+            usage.unpinned[image.name] = now
+        }
+        return false
+    }
+
+    /// The repositories for which `pin` has failed since this Unix time.
+    package func repositoriesWithUnpinnedPulls(since time: Double) -> Set<String> {
+        usage.withLock { Set($0.unpinned.filter { $0.value >= time }.keys) }
+    }
+
+    package func pins() async -> [Pin] {
+        await file.read().flatMap { name, entry in
+            entry.credentials.flatMap { $0.pins ?? [:] }.compactMap { digest, time in
+                Digest(digest).map { Pin(repository: name, image: $0, pulledAt: time) }
+            }
+        }
+    }
+
+    /// Lets newer credentials displace those that only these pulls have pinned.
+    package func release(_ pins: [Pin]) async {
+        await file.update { entries in
+            for pin in pins {
+                guard var entry = entries[pin.repository] else { continue }
+                for number in entry.credentials.indices {
+                    let kept = entry.credentials[number].pins?.filter {
+                        ($0.key, $0.value) != ("\(pin.image)", pin.pulledAt)
+                    }
+                    entry.credentials[number].pins = kept?.isEmpty == false ? kept : nil
+                }
+                entry.credentials = Self.withinLimits(entry.credentials)
+                entries[pin.repository] = entry
+            }
+        }
+    }
+
+    private func store(_ password: Password, for image: Reference, pinning digest: String?, now: Double) async {
+        guard storage != .off, password.size <= Self.maxCredentialBytes else { return }
         let needed: Set<String> = usage.withLock { $0.needed }
         await file.update { entries in
             let old: Entry? = entries[image.name]
-            // One pull requests several manifests. That is not worth several writes.
+            let others = old?.credentials.filter { !$0.isSame(as: password) } ?? []
+            var accepted = old?.credentials.first { $0.isSame(as: password) } ?? password
+            if let digest, accepted.pins?[digest].map({ abs(now - $0) < 10 }) != true {
+                var new = accepted
+                new.pins = (new.pins ?? [:]).merging([digest: now]) { $1 }
+                let pinned = [new] + others.filter { $0.pins != nil }
+                if pinned.count <= Self.maxPinned, pinned.reduce(0, { $0 + $1.size }) <= Self.maxPinnedBytes {
+                    accepted = new
+                }
+            }
+            // One pull requests a manifest several times. That is not worth several writes.
             if let old, old.credentials.first == accepted, abs(now - old.pulledAt) < 10 { return }
             if old == nil, entries.count >= Self.maxRepositories {
                 // Any local process can add entries, but must not displace those of running images.
-                let spare: [String: Entry] = entries.filter { !needed.contains($0.key) }
+                let spare: [String: Entry] = entries.filter { !needed.contains($0.key) && $0.value.pinned.isEmpty }
                 guard let oldest = spare.min(by: { $0.value.pulledAt < $1.value.pulledAt }) else { return }
                 entries[oldest.key] = nil
             }
-            let others: [Password] = old?.credentials.filter { $0 != accepted } ?? []
             entries[image.name] = Entry(credentials: Self.withinLimits([accepted] + others), pulledAt: now)
         }
     }
 
-    /// Drops the oldest credentials of the users that have the most. The first stay.
+    /// Drops the oldest credentials of the users that have the most. The first and the pinned ones stay.
     private static func withinLimits(_ credentials: [Password]) -> [Password] {
         var kept: [Password] = credentials
         while true {
-            let counts = Dictionary(kept.map { ($0.username, 1) }, uniquingKeysWith: +)
+            let spare = kept.indices.filter { kept[$0].pins == nil }
+            let counts = Dictionary(spare.map { (kept[$0].username, 1) }, uniquingKeysWith: +)
             let most: Int = counts.values.max() ?? 0
             guard
-                most > maxPerUser || kept.count > maxPerRepository
+                most > maxPerUser || spare.count > maxPerRepository
                     || kept.reduce(0, { $0 + $1.size }) > maxRepositoryBytes,
-                let oldest = kept.lastIndex(where: { counts[$0.username] == most })
+                let oldest = spare.last(where: { counts[kept[$0].username] == most })
             else { return kept }
             kept.remove(at: oldest)
         }
@@ -116,7 +206,7 @@ package final class PullCredentialStore: Sendable {
     /// The credentials for `HOST[:PORT]/REPOSITORY`, the most recent first.
     func credentials(for repository: String) async -> [RegistryCredential] {
         let stored: [Password] = await file.read()[repository]?.credentials ?? []
-        return stored.prefix(Self.maxPerRepository).map(\.credential)
+        return stored.prefix(Self.maxPerRepository + Self.maxPinned).map(\.credential)
     }
 
     /// Whether `keep` should be called now. True at most once per `checkInterval`, and only while anything is stored.
