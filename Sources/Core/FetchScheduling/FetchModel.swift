@@ -272,6 +272,8 @@ package struct Whereabouts: Equatable, Sendable {
 package enum FetchFailure: Error, Equatable, Sendable {
     /// The same request may succeed later. `retryAfter` is the source's wish.
     case transient(retryAfter: Duration?)
+    /// Like `transient`: the source refuses credentials that may still be replaced.
+    case denied
     /// The same request will not succeed: no such blob, or credentials refused.
     case permanent
     /// The source does not have the blob now. Others may have it, so ask the next source.

@@ -20,6 +20,8 @@ extension FetchScheduler {
         let lastResorts = state.sources.filter { $0.origin == nil }
         let isRefused = failure.isRefusal
         if isRefused, let origin = source.origin { state.refused.append(origin) } else { state.turns += 1 }
+        state.denied.removeAll { $0 == source.origin }
+        if failure == .denied, let origin = source.origin { state.denied.append(origin) }
         // Repositories beyond the first few, and those that became known meanwhile, take the place of the refusing ones.
         if isRefused, others.isEmpty {
             others = origins.ordered(key.blob, without: state.refused).map { .registry($0) }
@@ -34,6 +36,11 @@ extension FetchScheduler {
         state.rounds += 1
         state.refusals = isRefused ? state.refusals + 1 : 0
         states[key] = state
+        if !state.denied.isEmpty, !state.expectsPeer,
+            origins.ordered(key.blob, without: state.refused + state.denied).isEmpty
+        {
+            losses.noteDenied(key, now: now)
+        }
         // After a refusal the node waits for a peer that has the chunk. Peers that only might have it get a few rounds.
         let mayBeAtPeers: Bool = state.expectsPeer || state.knowsPeers && state.refusals <= limits.attempts
         guard state.rank == .demand || state.rounds < limits.attempts, !isRefused || mayBeAtPeers else {

@@ -114,6 +114,8 @@ package struct FetchScheduler {
         var turns = 0
         /// Repositories that refused the chunk.
         var refused: [Origin] = []
+        /// Repositories whose last answer was `FetchFailure.denied`.
+        var denied: [Origin] = []
         /// The next fetch goes past caches, because the last bytes did not match.
         var bypassCaches = false
         /// Whether room was made for it already. That happens once.
@@ -292,6 +294,8 @@ package struct FetchScheduler {
     package func lost(now: Duration) -> [(key: ChunkKey, loss: Loss)] {
         losses.list(now: now, unavailableAfter: limits.unavailableAfter)
     }
+    /// One chunk of each blob that all its repositories refuse, and that no peer is expected to have.
+    package var refused: [ChunkKey] { losses.refused }
     /// Whether the chunk is wanted or on its way already.
     package func isPending(_ key: ChunkKey) -> Bool { states[key] != nil }
 

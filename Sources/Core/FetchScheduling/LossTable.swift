@@ -14,6 +14,8 @@ struct LossTable {
         let chunk: Int
         let loss: Loss
         let since: Duration
+        /// Whether every repository has refused it, but readers still wait for new credentials.
+        var isDenied: Bool = false
     }
 
     private var entries: [BlobID: Entry] = [:]
@@ -22,6 +24,17 @@ struct LossTable {
     mutating func note(_ key: ChunkKey, _ loss: Loss, now: Duration) {
         guard loss != .unavailable || entries[key.blob] == nil else { return }
         entries[key.blob] = Entry(chunk: key.chunk, loss: loss, since: now)
+    }
+
+    mutating func noteDenied(_ key: ChunkKey, now: Duration) {
+        note(key, .unavailable, now: now)
+        entries[key.blob]?.isDenied = true
+    }
+
+    /// The chunks that every repository has refused, for good or until credentials are replaced.
+    var refused: [ChunkKey] {
+        entries.filter { $0.value.isDenied || $0.value.loss == .refused }.map { ChunkKey($0.key, $0.value.chunk) }
+            .sorted()
     }
 
     /// Notes that a chunk is resident. `source` is nil when it is not known.

@@ -56,6 +56,9 @@ package struct ControlRoute: Sendable {
         post("/v1/start-waits", "start_wait", "For chunksnap: says whether a pull must wait for a slow source.") {
             try await $0.checkStart($1)
         },
+        post("/v1/refusals", "refusal", "For the watchdog: says whether an image has to be pulled again.") {
+            try await $0.checkRefusal($1)
+        },
         get("/v1/images", "images", "Lists the images on this node.") { try await $0.images() },
         get("/v1/stat", "stat", "Returns counters for reads, downloads, sources and integrity.") {
             try await $0.stat()

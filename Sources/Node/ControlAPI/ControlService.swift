@@ -25,6 +25,7 @@ package protocol ControlService: Sendable {
     func notePulled(_ request: PulledImageRequest) async throws -> PulledImageReply
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply
     func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply
+    func checkRefusal(_ request: RefusalRequest) async throws -> RefusalReply
     func images() async throws -> ImagesReply
     func stat() async throws -> StatReply
     /// Asks every member for its report, or reuses a recent result.

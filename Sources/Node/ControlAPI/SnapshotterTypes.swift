@@ -85,6 +85,27 @@ package struct StartWaitReply: Codable, Equatable, Sendable {
     package init(mustWait: Bool, hasFailed: Bool) { (self.mustWait, self.hasFailed) = (mustWait, hasFailed) }
 }
 
+/// `POST /v1/refusals`: an image that containerd lists, or none.
+package struct RefusalRequest: Codable, Equatable, Sendable {
+    /// The digest of its manifest for this node's platform.
+    package var manifest: String?
+    /// The diff IDs of its layers, lowest first.
+    package var diffIDs: [String]?
+}
+
+/// Answer to `POST /v1/refusals`.
+package struct RefusalReply: Codable, Equatable, Sendable {
+    /// Up to 256 of the node's layers that all their repositories refuse, and that no peer has.
+    package var layers: [Digest]
+    /// Whether the image has such a layer.
+    package var isRefused: Bool
+
+    package init(layers: [Digest], isRefused: Bool) {
+        self.layers = Array(layers.prefix(256))
+        self.isRefused = isRefused
+    }
+}
+
 /// `POST /v1/reused-layers`: a snapshot that containerd has found during a pull.
 package struct ReusedLayerRequest: Codable, Equatable, Sendable {
     /// Its chain ID.
@@ -105,7 +126,7 @@ package struct ReusedLayerReply: Codable, Equatable, Sendable {
     package var keepsCredentials: Bool
     /// Whether it does, and this pull may have bypassed the mirror during an outage of the agent.
     package var mayHaveMissedPull: Bool
-    /// Whether the agent is completing the layer, because one of the repositories refuses it.
+    /// Whether the agent is downloading the layer, because one of the repositories refuses it.
     package var mustWait: Bool?
     /// Whether that has failed.
     package var cannotComplete: Bool?

@@ -6,6 +6,7 @@ import Synchronization
 /// Follows the agent, and does in containerd what its presence or absence calls for. Thread-safe.
 final class AgentGuard: Sendable {
     private let probe: AgentProbe
+    private let refusals: RefusalClient
     private let absence: AgentAbsence
     private let containerd: String
     private let logger: Logger
@@ -13,6 +14,7 @@ final class AgentGuard: Sendable {
 
     init(controlSocket: String, absence: AgentAbsence, limit: Duration, containerd: String, logger: Logger) {
         probe = AgentProbe(path: controlSocket)
+        refusals = RefusalClient(controlSocket: controlSocket)
         (self.absence, self.containerd, self.logger) = (absence, containerd, logger)
         watch = Mutex(AgentWatch(limit: limit))
     }
@@ -43,6 +45,8 @@ final class AgentGuard: Sendable {
     func tendContainerd(releasesPulls: Bool) async throws {
         var pulls = KilledPulls(socket: containerd, logger: logger)
         var images = IncompleteImages(socket: containerd, logger: logger)
+        var refused = RefusedImages(socket: containerd, agent: refusals, logger: logger)
+        var refusalFailures = FailureLog("cannot remove refused images", logger)
         var releasing = FailureLog("cannot release the leases of interrupted pulls", logger)
         var removalFailures = FailureLog("cannot forget incomplete images", logger)
         while true {
@@ -61,6 +65,12 @@ final class AgentGuard: Sendable {
                     try await pulls.release()
                     releasing.succeeded()
                 } catch { releasing.failed(error) }
+            }
+            if watch.withLock({ $0.condition == .present }) {
+                do {
+                    try await refused.remove()
+                    refusalFailures.succeeded()
+                } catch { refusalFailures.failed(error) }
             }
             try await Task.sleep(for: .seconds(isAbsent ? 3 : 1))
         }

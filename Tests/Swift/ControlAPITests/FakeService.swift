@@ -107,6 +107,9 @@ final class FakeService: ControlService {
     func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
         StartWaitReply(mustWait: false, hasFailed: false)
     }
+    func checkRefusal(_ request: RefusalRequest) async throws -> RefusalReply {
+        RefusalReply(layers: [], isRefused: false)
+    }
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
     }

@@ -117,6 +117,9 @@ final class ScriptedAgent: ControlService {
     func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
         StartWaitReply(mustWait: false, hasFailed: false)
     }
+    func checkRefusal(_ request: RefusalRequest) async throws -> RefusalReply {
+        RefusalReply(layers: [], isRefused: false)
+    }
     func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         ReusedLayerReply(keepsCredentials: false, mayHaveMissedPull: false)
     }

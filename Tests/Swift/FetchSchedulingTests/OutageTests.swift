@@ -66,6 +66,20 @@ private struct Outage {
 @Suite("Reads through outages") struct OutageTests {
     private let down: Outage.Answer = .failure(.transient(retryAfter: nil))
 
+    @Test(
+        arguments: [(FetchFailure.denied, true), (.permanent, true), (.transient(retryAfter: nil), false)],
+        [false, true])
+    func aBlobIsRefusedOnlyIfNoSourceIsLeft(second: (FetchFailure, Bool), expectsPeer: Bool) throws {
+        var outage = Outage(repositories: 2)
+        let isResident = try outage.run(
+            .want([Outage.key], .background, repair: false),
+            locate: { _ in LocatedChunk(Outage.key, [.registry], expectsPeer: expectsPeer) },
+            answer: { source, _ in .failure(source.origin?.repository == 1 ? .denied : second.0) })
+        #expect(!isResident && outage.scheduler.refused == (second.1 && !expectsPeer ? [Outage.key] : []))
+        #expect(try outage.run { _, _ in .bytes })
+        #expect(outage.scheduler.refused == [])
+    }
+
     @Test func aReaderWaitsForARegistryThatComesBack() throws {
         var outage: Outage = Outage()
         let isResident: Bool = try outage.run { _, now in now < .seconds(590) ? down : .bytes }

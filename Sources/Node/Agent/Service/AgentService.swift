@@ -37,6 +37,7 @@ package final class AgentService: ControlService {
     private let node: ImageDependencies
     private let sync: GateSync
     private let pulls: PullSources
+    private let refusals: RefusedLayers
     private let imageService: ImageService
     private let tagChecks: [DoctorCheck]
 
@@ -60,6 +61,7 @@ package final class AgentService: ControlService {
             metrics: node.metrics, logger: node.logger)
         tagChecks = MirrorReach.tagChecks(settings)
         imageService = images
+        refusals = RefusedLayers(images.opener)
         bandwidth = BandwidthLimits(settings, fetchQueue: fetchQueue, cluster: cluster, logger: node.logger)
         status = NodeStatus(images: images, mirror: mirror, scrubber: scrubber, stateDirectory: settings.stateDirectory)
         clusterStatus = ClusterStatus(status, images: images, stateDirectory: settings.stateDirectory)
@@ -110,7 +112,21 @@ package final class AgentService: ControlService {
     }
     package func checkStart(_ request: StartWaitRequest) async throws -> StartWaitReply {
         let verdict = try await answering { try await imageService.startVerdict(on: request.manifestDigest) }
-        return StartWaitReply(mustWait: verdict == .wait, hasFailed: verdict == .fail)
+        guard verdict == .proceed else {
+            return StartWaitReply(mustWait: verdict == .wait, hasFailed: verdict == .fail)
+        }
+        var last = await pulls.judgeStart(of: request.manifestDigest)
+        if last == .proceed { last = await refusals.verdict(on: request.manifestDigest) }
+        return StartWaitReply(mustWait: last == .wait, hasFailed: last == .fail)
+    }
+    package func checkRefusal(_ request: RefusalRequest) async throws -> RefusalReply {
+        let layers = await refusals.all()
+        guard let manifest = Digest(request.manifest ?? "") else {
+            return RefusalReply(layers: layers, isRefused: false)
+        }
+        let diffIDs = request.diffIDs?.compactMap { Digest($0) } ?? []
+        return RefusalReply(
+            layers: layers, isRefused: await refusals.image(manifest, diffIDs: diffIDs, hasAnyOf: Set(layers)))
     }
     package func checkReuse(_ request: ReusedLayerRequest) async throws -> ReusedLayerReply {
         guard let chain = Digest(request.chain) else {
@@ -119,21 +135,27 @@ package final class AgentService: ControlService {
         var reply = ReusedLayerReply(keepsCredentials: pulls.keepsCredentials, mayHaveMissedPull: false)
         let manifest: Digest? = request.manifest.flatMap { Digest($0) }
         let repositories: [String] = request.repositories ?? []
-        let unseen: ReusingPull?
-        if let origin = Digest(request.source ?? ""), let manifest, let own = try? Reference(repositories.first ?? "") {
+        var unseen: ReusingPull?
+        // The image that the snapshot came with. Nil if the pull's repository cannot become a source before it ends.
+        var origin: Digest? = Digest(request.source ?? "")
+        if let origin, let manifest, let own = try? Reference(repositories.first ?? "") {
             // This is from Docker's plugin. Docker never gives the mirror its credentials.
             unseen = ReusingPull(chain: chain, origin: origin, image: own.byDigest(manifest))
         } else {
             reply.mayHaveMissedPull = await pulls.mayHaveMissedPull(of: chain, beganAt: request.beganAt)
-            guard !reply.mayHaveMissedPull, let source = try? Reference(request.source ?? ""), let manifest else {
-                return reply
+            guard !reply.mayHaveMissedPull, let source = try? Reference(request.source ?? "") else { return reply }
+            origin = manifest != nil || pulls.keepsCredentials ? source.digest : nil
+            if let manifest {
+                let pull = ReusingPull(chain: chain, source: source, manifest: manifest, repositories: repositories)
+                unseen = await pulls.unseenPart(of: pull, beganAt: request.beganAt)
             }
-            let pull = ReusingPull(chain: chain, source: source, manifest: manifest, repositories: repositories)
-            unseen = await pulls.unseenPart(of: pull, beganAt: request.beganAt)
         }
-        guard let unseen else { return reply }
-        try await answering(sync.waitUntilSynced)
-        let verdict: ReusingPull.Verdict = await pulls.judge(unseen)
+        var verdict = ReusingPull.Verdict.proceed
+        if let unseen {
+            try await answering(sync.waitUntilSynced)
+            verdict = await pulls.judge(unseen)
+        }
+        if verdict == .proceed, let origin { verdict = await refusals.verdict(onChain: chain, of: origin) }
         (reply.mustWait, reply.cannotComplete) = (verdict == .wait, verdict == .fail)
         return reply
     }

@@ -12,6 +12,11 @@ extension FetchEngine {
         return lost
     }
 
+    func refusedBlobs() -> [BlobKey: Int] {
+        scheduler.refused.filter { !blobTable[$0.blob].isResident($0.chunk) }
+            .reduce(into: [:]) { $0[blobTable[$1.blob].key] = $1.chunk }
+    }
+
     /// Chunks of blobs that the engine does not know are left out.
     func waits(for addresses: [GateProtocol.ChunkAddress]) -> [GateProtocol.ChunkAddress: ChunkWait] {
         addresses.reduce(into: [:]) { waits, at in

@@ -162,6 +162,9 @@ package final class FetchEventQueue: Sendable {
     /// The blobs that cannot be completed from their sources.
     package func lost() async -> [BlobKey: Loss] { await ask(otherwise: [:]) { $0.lostBlobs() } }
 
+    /// The blobs that all their repositories refuse and that no peer has, each with a chunk that was refused.
+    package func refused() async -> [BlobKey: Int] { await ask(otherwise: [:]) { $0.refusedBlobs() } }
+
     /// How long readers wait through an outage; nil when they do not.
     package func outage() async -> FetchLimits.Outage? { await ask(otherwise: nil) { $0.settings.limits.outage } }
 

@@ -35,7 +35,7 @@ package struct RegistrySource: ChunkSource {
     /// Whether the same request may succeed later.
     private static func failure(of error: RegistryError) -> FetchFailure {
         switch error.code {
-        case .unauthorized where error.mayPass: .transient(retryAfter: nil)
+        case .unauthorized where error.mayPass: .denied
         case .unexpectedStatus where error.status == 410 || error.status == 451: .permanent
         case .unauthorized, .notFound, .tooLarge, .redirectRefused, .realmRefused, .credentials, .configuration,
             .digestMismatch, .sizeMismatch, .invalidDocument, .noMatchingPlatform:
