@@ -23,6 +23,8 @@ package final class Hydrator {
     package private(set) var jobs: [Digest: UInt64] = [:]
     /// The images that were last requested for containers.
     package private(set) var requestedForContainers: [Digest] = []
+    /// The images whose mounts have all asked to be read on demand. `SpaceManager` decides on them.
+    package var onDemand: Set<Digest> = []
 
     package nonisolated init(_ fetchQueue: FetchEventQueue, _ table: ImageTable, _ settings: AgentSettings.Hydrate) {
         (self.fetchQueue, self.table) = (fetchQueue, table)
@@ -31,6 +33,7 @@ package final class Hydrator {
 
     /// Time from the mount of an image until the rest of it is fetched. Nil when it is not fetched.
     private func delay(_ state: ImageTable.State) -> Duration? {
+        if onDemand.contains(state.info.manifest) { return nil }
         if state.leansOnPeers { return .zero }
         if let repository = state.repository, settings.wholeImages.contains(where: { $0.matches(repository.name) }) {
             return .zero
@@ -48,7 +51,10 @@ package final class Hydrator {
             let state = table.states[digest], let delay = delay(state), jobs[digest] == nil,
             state.info.blobs.contains(where: { !$0.fullyCached && $0.residentCount < $0.chunkCount })
         else { return }
-        jobs[digest] = fetchQueue.hydrate(state.keys, after: delay)
+        let job = fetchQueue.hydrate(state.keys, after: delay)
+        jobs[digest] = job
+        // Only containers use partial images. After a restart, the delay lets the agent find its peers.
+        if state.info.isPartial { fetchQueue.post(.hasten(job, delay, exposed: delay)) }
     }
 
     package func stop(_ digest: Digest) {
@@ -56,10 +62,12 @@ package final class Hydrator {
     }
 
     /// Brings the hydration of an image forward, since a container depends on its sources until it is complete. Until
-    /// that container has started, optional work yields to it.
+    /// that container has started, optional work yields to it. Layers that no peer has are not optional.
     package func hasten(_ digest: Digest) {
         fetchQueue.optionalWork.noteAwaitedWork()
-        if let job: UInt64 = jobs[digest] { fetchQueue.post(.hasten(job, settings.containerDelay)) }
+        guard let job = jobs[digest] else { return }
+        let exposed = settings.isDelayAutomatic ? .zero : settings.delay
+        fetchQueue.post(.hasten(job, settings.containerDelay, exposed: exposed))
     }
 
     package func noteRequestedForContainers(_ digest: Digest) {
