@@ -154,6 +154,7 @@ TEST = [
     Job("install", 15, "scripts/check-install"),
     Job("push", 30, "scripts/check-push", ROOT),
     Job("size", 5, f"scripts/check-size {PROGRAMS}"),
+    Job("symbols", 5, f"scripts/check-symbols {PROGRAMS}/chunkd"),
     Job("units", 5, "scripts/check-units"),
 ]
 
