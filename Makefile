@@ -22,10 +22,12 @@ COMPILE = $(ALLOCATOR) SWIFT_DETERMINISTIC_HASHING=1 $(SWIFT) build $(LINK_COMMI
 LINK_COMMIT = -Xlinker "$$(scripts/version object)"
 PREFIX ?= /usr/local
 DESTDIR ?=
-# For `make check`, `make test` and `make test-long`: only these jobs. A name may contain *; `scripts/test --help` has more.
+# For `make check`, `make test`, `make test-long` and `make soak`: only these jobs. A name may contain *; `scripts/test --help` has more.
 JOBS ?=
 # RESUME=1 leaves out the jobs that have passed on the current programs.
 RESUME ?=
+# For `make soak`: how long it begins jobs. By default, each job runs once.
+MINUTES ?=
 RUN_JOBS = set -f; SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test $(if $(filter-out 0 false no,$(RESUME)),--resume)
 # Seconds each fuzz target runs.
 FUZZ_SECONDS ?= 10
@@ -55,7 +57,7 @@ PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
-.PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
+.PHONY: help deps build release release-tests check test test-long soak test-tools test-engines test-kubernetes demo bench bench-latency \
 	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
 	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel arm64 try-arm64 install uninstall clean
 
@@ -93,8 +95,11 @@ check: build deps-lint ## after an edit: build for debugging, lint the changed f
 test: test-tools release-tests ## test the optimized programs; without root or Linux 7.0.7, some jobs are skipped
 	@$(RUN_JOBS) $(JOBS)
 
-test-long: test-tools deps-package release-tests ## fuzzing, other kernels, engines and clusters, kills, power cuts, mutants, data races (root)
+test-long: test-tools deps-package release-tests ## slow scenarios, upgrades, other kernels, engines and clusters, with a fixed seed (root)
 	@$(RUN_JOBS) --tier long $(JOBS)
+
+soak: test-tools deps-package release-tests ## search for MINUTES with new seeds: histories, kills, fuzzing, mutants, data races, variants (root)
+	@$(RUN_JOBS) --tier soak $(if $(MINUTES),--minutes $(MINUTES)) $(JOBS)
 
 # The jobs have no network. One whose tools could not be downloaded is skipped.
 test-tools:
@@ -102,12 +107,14 @@ test-tools:
 	@for programs in kubernetes helm cosign docker "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
 	@scripts/check-chart prepare || true
 
-test-engines: ## the part of test-long that runs the engines for older kernels (root)
+test-engines: ## the parts of test-long and soak that run the engines for older kernels (root)
 	@$(MAKE) --no-print-directory test-long JOBS='engine-*'
+	@$(MAKE) --no-print-directory soak JOBS='engine-*'
 
 test-kubernetes: ## test the chart on real clusters: every scenario, engine and IP family (root)
 	@$(MAKE) --no-print-directory test JOBS='kubernetes containerd-config'
 	@$(MAKE) --no-print-directory test-long JOBS='kubernetes-*'
+	@$(MAKE) --no-print-directory soak JOBS='kubernetes-*'
 
 try-kernel: release ## read images under faults on six of Debian's kernels, or on KERNELS, in an emulator (30 minutes)
 	@CHUNKD_PROGRAMS=$$PWD/.build/release scripts/try-kernel --kills $(KILLS) $(KERNELS)

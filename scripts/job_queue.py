@@ -43,10 +43,14 @@ class Job:
     alone: bool = False
     # Uses less than a third of a core, so two such jobs share a worker.
     waits: bool = False
+    # Runs a Kubernetes cluster, whose deadlines need a core. Two such jobs take three workers.
+    heavy: bool = False
+    # Downloads or builds what this job needs, before any job of the queue begins. Jobs may share them.
+    after: tuple["Job", ...] = ()
 
-    @property
-    def load(self) -> float:
-        return 0.5 if self.waits and not self.alone else 1
+    def load(self, workers: int) -> float:
+        """How many of the workers it takes."""
+        return min(workers, workers if self.alone else 1.5 if self.heavy else 0.5 if self.waits else 1)
 
 
 @dataclass(frozen=True)
@@ -77,6 +81,10 @@ class Result:
     def __str__(self) -> str:
         verdict = "FAILED" if self.is_failure else "skipped" if self.status == SKIPPED else "passed"
         return f"{verdict:8}{self.job.name:26}{self.seconds:6.0f} s, CPU {self.cpu_seconds:5.0f} s, {self.counts[0]:4} passed"
+
+
+def preparations(jobs: list[Job]) -> list[Job]:
+    return list(dict.fromkeys(step for job in jobs for step in job.after))
 
 
 @functools.cache
@@ -144,8 +152,8 @@ class Queue:
             self.records.add(job.name, job.command, seconds)
         return Result(job, process.returncode, seconds, usage.ru_utime + usage.ru_stime, path.read_text(errors="replace"))
 
-    def run_together(self, jobs: list[Job], workers: int) -> list[Result]:
-        results = []
+    def run_together(self, jobs: list[Job]) -> list[Result]:
+        results, workers = [], self.workers
         queued = sorted(jobs, key=lambda job: -job.seconds)
         started: dict[concurrent.futures.Future[Result], Job] = {}
         with concurrent.futures.ThreadPoolExecutor(2 * workers) as pool:
@@ -154,7 +162,7 @@ class Queue:
                     for job in list(queued):
                         if job.downloads and any(other.downloads for other in started.values()):
                             continue
-                        if sum(other.load for other in started.values()) + job.load <= workers:
+                        if sum(other.load(workers) for other in (*started.values(), job)) <= workers:
                             queued.remove(job)
                             started[pool.submit(self.run_job, job)] = job
                     for future in concurrent.futures.wait(started, return_when=concurrent.futures.FIRST_COMPLETED).done:
@@ -167,23 +175,41 @@ class Queue:
                     process.terminate()
         return results
 
-    def run(self, jobs: list[Job]) -> bool:
-        """Whether no job failed."""
+    def prepare(self, jobs: list[Job]) -> list[Result]:
+        """Runs the preparations. Returns the results of the jobs that lack one, and so cannot run."""
+        jobs = [job for job in jobs if not obstacle(job.needs)]
+        missing = {step.job: step for step in self.run_together(preparations(jobs)) if step.status != 0}
+        causes = {job: missing[step] for job in jobs for step in job.after if step in missing}
+        return [Result(job, cause.status, 0, 0, f"{cause.log}It needs {cause.job.name}, which did not succeed\n")
+                for job, cause in causes.items()]
+
+    def run_all(self, jobs: list[Job]) -> list[Result]:
         self.logs.mkdir(parents=True, exist_ok=True)
-        start = time.monotonic()
+        results = self.prepare(jobs)
+        jobs = [job for job in jobs if job not in {result.job for result in results}]
         with contextlib.ExitStack() as cleanup:
             if can_isolate() and scratch_disk.is_needed(ROOT, self.logs, Path(os.environ.get("CHUNKD_PROGRAMS", ROOT))):
                 print("The disk is nearly full, so the jobs get a file system of their own", flush=True)
                 self.preamble = scratch_disk.mounting(cleanup.enter_context(scratch_disk.device()))
-            results = self.run_together([job for job in jobs if not job.alone], self.workers)
-            results += self.run_together([job for job in jobs if job.alone], 1)
+                cleanup.callback(setattr, self, "preamble", "")
+            results += self.run_together([job for job in jobs if not job.alone])
+            results += self.run_together([job for job in jobs if job.alone])
+        return results
+
+    def run(self, jobs: list[Job]) -> bool:
+        """Whether no job failed."""
+        start = time.monotonic()
+        return self.report(self.run_all(jobs), time.monotonic() - start)
+
+    def report(self, results: list[Result], seconds: float) -> bool:
+        """Whether no job failed."""
         for result in results:
             if result.status != 0:
                 lines = result.log.splitlines()[-FAILED_LOG_LINES if result.is_failure else -15 :]
                 print(f"\n==== {result.job.name}: {'FAILED' if result.is_failure else 'skipped'}", *lines, sep="\n")
         failed = [result.job.name for result in results if result.is_failure]
         skipped = [result.job.name for result in results if result.status == SKIPPED]
-        minutes, cpu_minutes = (time.monotonic() - start) / 60, sum(result.cpu_seconds for result in results) / 60
+        minutes, cpu_minutes = seconds / 60, sum(result.cpu_seconds for result in results) / 60
         print(f"\n{len(results)} jobs took {minutes:.1f} minutes and {cpu_minutes:.1f} CPU-minutes. Logs: {self.logs}")
         if skipped:
             print("Skipped, wholly or in part:", *skipped)

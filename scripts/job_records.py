@@ -31,6 +31,13 @@ class Records:
             return None
         return float(record["seconds"]) if (record["programs"], record["command"]) == (self.programs, command) else None
 
+    def last_pass(self, name: str) -> float:
+        """When the job last ran, if it passed then, on whichever programs. Otherwise 0."""
+        try:
+            return (self.directory / f"{name}.passed").stat().st_mtime
+        except FileNotFoundError:
+            return 0
+
     def forget(self, name: str) -> None:
         (self.directory / f"{name}.passed").unlink(missing_ok=True)
 

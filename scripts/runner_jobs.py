@@ -30,7 +30,7 @@ def divide(chosen: list[Job], count: int) -> list[list[Job]]:
 
 
 def seconds(part: list[Job]) -> int:
-    return sum(job.seconds for job in part)
+    return sum(job.seconds for job in part + job_queue.preparations(part))
 
 
 def index_and_count(text: str) -> tuple[int, int]:

@@ -1,4 +1,5 @@
-# `make test-long`, and the container tests with current releases of containerd: daily, and before a release.
+# `make test-long`, one rotation of `make soak`, and the container tests with current releases of containerd: daily, and
+# before a release.
 name: test-long
 
 on:
@@ -20,21 +21,21 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          - {name: long-1, tier: long, jobs: --part 1/8}
-          - {name: long-2, tier: long, jobs: --part 2/8}
-          - {name: long-3, tier: long, jobs: --part 3/8}
-          - {name: long-4, tier: long, jobs: --part 4/8}
-          - {name: long-5, tier: long, jobs: --part 5/8}
-          - {name: long-6, tier: long, jobs: --part 6/8}
-          - {name: long-7, tier: long, jobs: --part 7/8}
-          - {name: long-8, tier: long, jobs: --part 8/8}
+          - {name: long-1, tier: long, jobs: --part 1/4}
+          - {name: long-2, tier: long, jobs: --part 2/4}
+          - {name: long-3, tier: long, jobs: --part 3/4}
+          - {name: long-4, tier: long, jobs: --part 4/4}
+          - {name: soak-1, tier: soak, jobs: --part 1/4}
+          - {name: soak-2, tier: soak, jobs: --part 2/4}
+          - {name: soak-3, tier: soak, jobs: --part 3/4}
+          - {name: soak-4, tier: soak, jobs: --part 4/4}
           - {name: containerd-2.3, tier: test, containerd: 2.3.7, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
           - {name: containerd-2.4, tier: test, containerd: 2.4.2, jobs: kubernetes containerd-config end-to-end-* tenants chaos}
           - {name: containerd-2.3-slow, tier: long, containerd: 2.3.7, jobs: slow-end-to-end-* kubernetes-tree platforms-2.1}
           - {name: containerd-2.4-slow, tier: long, containerd: 2.4.2, jobs: slow-end-to-end-* kubernetes-tree platforms-2.1}
     name: ${{ matrix.name }}
     runs-on: ubuntu-26.04
-    # GitHub allows six hours. Tests/Scripts/test_workflows.py fails when the long tier needs more parts.
+    # GitHub allows six hours. Tests/Scripts/test_workflows.py fails when a tier needs more parts.
     timeout-minutes: 330
     container:
       image: swift:6.3.1-bookworm
@@ -64,7 +65,7 @@ jobs:
       - name: Run the jobs
         env:
           TIER: ${{ matrix.tier }}
-          TARGET: ${{ matrix.tier == 'long' && 'test-long' || 'test' }}
+          TARGET: ${{ matrix.tier == 'long' && 'test-long' || matrix.tier }}
           SELECTION: ${{ matrix.jobs }}
         run: |
           read -ra selection <<<"$SELECTION"

@@ -69,6 +69,34 @@ class QueueTests(unittest.TestCase):
         self.run_jobs(first, Job("busy", 2, f"echo busy >>{self.directory}/order"), second, workers=1)
         self.assertEqual((self.directory / "order").read_text().split(), ["waited", "waited", "busy"])
 
+    def test_two_clusters_take_three_workers(self):
+        count = f"cd {self.directory}; mkdir -p running; touch running/$$; ls running | wc -l >>counts"
+        meet = f"{count}; until [ $(wc -l <counts) -ge 2 ]; do sleep 0.01; done; sleep 0.2; rm running/$$"
+        self.run_jobs(*(Job(name, 1, meet, heavy=True) for name in "abc"), workers=3)
+        self.assertEqual(max((self.directory / "counts").read_text().split()), "2")
+
+    def test_a_shared_preparation_runs_once_before_every_job(self):
+        def logged(name, seconds, **options):
+            return Job(name, seconds, f"echo {name} >>{self.directory}/order", **options)
+
+        get = logged("get", 1, downloads=True)
+        _, lines = self.run_jobs(logged("a", 9), logged("b", 3, after=(get,)), logged("c", 2, after=(get,)), workers=1)
+        self.assertEqual(((self.directory / "order").read_text().split(), lines[-1]), (["get", "a", "b", "c"], "3 passed, 0 failed"))
+
+    def test_a_job_without_its_preparation_does_not_run_and_says_why(self):
+        for status, expected in (1, (False, "FAILED: needy")), (77, (True, "Skipped, wholly or in part: needy")):
+            get = Job("get", 1, f"echo no network; exit {status}")
+            passed, lines = self.run_jobs(Job("needy", 1, f"touch {self.directory}/ran", after=(get,)), Job("other", 1, "true"))
+            self.assertEqual((passed, lines[-2]), expected)
+            self.assertIn("no network", lines)
+            self.assertRegex(lines[-1], "^1 passed")
+            self.assertFalse((self.directory / "ran").exists())
+
+    def test_nothing_is_downloaded_for_a_job_that_cannot_run(self):
+        self.enterContext(mock.patch.object(job_queue, "can_isolate", return_value=False))
+        self.assertTrue(self.run_jobs(Job("skip", 1, "true", Needs.ROOT, after=(Job("get", 1, "false"),)))[0])
+        self.assertFalse((self.directory / "get.log").exists())
+
     def test_jobs_that_share_the_machines_network_take_turns_beside_other_jobs(self):
         hold = f"cd {self.directory}; mkdir held; until [ -e other ]; do sleep 0.01; done; rmdir held"
         first, second = (Job(name, 2, hold, downloads=True) for name in "ab")
@@ -123,6 +151,7 @@ class QueueTests(unittest.TestCase):
 
     def test_job_names_are_unique(self):
         for tier in jobs.TIERS.values():
+            tier = tier + job_queue.preparations(tier)
             self.assertEqual(len({job.name for job in tier}), len(tier))
 
 

@@ -65,16 +65,22 @@ class SelectionTests(unittest.TestCase):
         lines = (job_queue.ROOT / "cluster/kubernetes/test").read_text().splitlines()
         clusters = [line.split("|") for line in lines if line.count("|") == 3]
         named = {f"kubernetes-{name}" for name, nodes, *_ in clusters if ":fanotify" in nodes or ":fuse" in nodes}
-        self.assertEqual(named & {job.name for job in jobs.LONG}, runner_jobs.NAME_AN_ENGINE)
+        self.assertEqual(named & {job.name for job in jobs.LONG + jobs.SOAK}, runner_jobs.NAME_AN_ENGINE)
+
+    def test_every_cluster_has_a_job(self):
+        names = subprocess.check_output([job_queue.ROOT / "cluster/kubernetes/test", "list"], text=True).split()
+        commands = [job.command for job in jobs.TEST + jobs.LONG + jobs.SOAK]
+        self.assertEqual([name for name in names if f"cluster/kubernetes/test {name}" not in commands], [])
 
     def test_an_unknown_name_or_an_empty_selection_is_an_error(self):
         for arguments in ["chaos", "absent"], ["kernel-*"], ["--part", "0/2"]:
             with self.assertRaises(SystemExit):
                 select("6.17.13", *arguments)
 
-    def test_the_parts_cover_the_long_tier_once(self):
-        parts = [jobs_of(row) for row in ROWS if "containerd" not in row]
-        self.assertCountEqual([name for part in parts for name in part], [job.name for job in jobs.LONG])
+    def test_the_parts_cover_the_long_tier_and_the_rotation_once(self):
+        for tier in "long", "soak":
+            parts = [jobs_of(row) for row in ROWS if "containerd" not in row and row["tier"] == tier]
+            self.assertCountEqual([name for part in parts for name in part], [job.name for job in jobs.TIERS[tier]])
         self.assertTrue(any({"thread-sanitizer", "thread-sanitizer-peers"} <= set(part) for part in parts))
 
     def test_each_part_fits_its_limit_even_if_its_jobs_take_turns(self):
