@@ -5,6 +5,8 @@ SHELL := /bin/bash
 
 SWIFT ?= swift
 RELEASE = $(COMPILE) -c release --disable-local-rpath $(RELEASE_FLAGS) $(SMALL_INDEX) $$(scripts/precompile-headers -O2 $(SWIFT))
+# The plan that the build of one product leaves behind would also build the programs of all dependencies, and fail on protoc.
+NEW_PLAN := --disable-build-manifest-caching
 # SwiftPM indexes test targets, and by default every module that they import.
 SMALL_INDEX := -Xswiftc -index-ignore-system-modules -Xswiftc -index-ignore-clang-modules
 # Only as much debug information as backtraces and profilers need. For a debugger: make release RELEASE_FLAGS=
@@ -78,15 +80,15 @@ build: deps-build ## build everything in debug mode, including the tests
 	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
 		$$(scripts/precompile-headers -O0 $(SWIFT))
 
+# One graph keeps every core busy, which saves more than the simulator and the tests' support modules in it cost.
 release: deps-build ## build optimized programs with a statically linked Swift runtime
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
-		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
+		$(RELEASE) $(NEW_PLAN); \
 		echo "$$sources" >.build/release/sources.sha256
 
-# The plan that `make release` leaves behind would also build the programs of all dependencies, and fail on protoc.
 release-tests: deps-build ## build the optimized programs, and the tests from the same objects
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
-		$(RELEASE) --build-tests --disable-build-manifest-caching; \
+		$(RELEASE) --build-tests $(NEW_PLAN); \
 		echo "$$sources" >.build/release/sources.sha256
 
 check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run their unit tests (no root)
@@ -130,7 +132,6 @@ demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
 bench: release ## measure the main results, and update docs/performance.md (root, 10 minutes)
-	@$(RELEASE) --product chunksim
 	@Benchmarks/run
 	@Benchmarks/publish
 
@@ -145,7 +146,6 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 	@Benchmarks/publish
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
-	@$(RELEASE) --product chunksim
 	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained fleet-tight fleet-ample mirror-slow-layer fleet-start \
 		simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
