@@ -60,7 +60,8 @@ class RuleTests(unittest.TestCase):
         self.assertEqual([(difference.name, difference.is_regression) for difference in found], [(always, True)])
 
     def test_a_run_counts_with_the_medians_of_chunkds_numbers(self):
-        runs = [{"chunkd": {"seconds": value, "model": "m", "registry": {"bytes": 2 * value}}, "baseline": {"seconds": 7}} for value in (1, 9, 2)]
+        runs = [{"chunkd": {"seconds": value, "model": "m", "registry": {"bytes": 2 * value}}, "baseline": {"seconds": 7}}
+                for value in (1, 9, 2)]  # fmt: skip
         self.assertEqual(numbers({"first": runs}), {("first", "seconds"): 2, ("first", "registry", "bytes"): 4})
 
     def test_every_published_section_equals_itself(self):
