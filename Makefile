@@ -16,6 +16,8 @@ RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only
 # The same for C++, which is the TLS library of SwiftNIO.
 DEBUG_CXX_FLAGS ?= -gline-tables-only -index-ignore-system-symbols -index-ignore-macros
+DEBUG = $(COMPILE) $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
+	$$(scripts/precompile-headers -O0 $(SWIFT))
 # Compilers are faster with jemalloc and huge pages, above all in virtual machines.
 ALLOCATOR := LD_PRELOAD=libjemalloc.so.2 MALLOC_CONF=thp:always,metadata_thp:always,dirty_decay_ms:-1
 # Without deterministic hashing, SwiftPM orders SwiftProtobuf's options at random, and recompiles it after every other plan.
@@ -59,7 +61,7 @@ PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
-.PHONY: help deps build release release-tests check test test-long soak test-tools test-engines test-kubernetes demo bench bench-latency \
+.PHONY: help deps build build-programs release release-tests check test test-long soak test-tools test-engines test-kubernetes demo bench bench-latency \
 	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
 	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel arm64 try-arm64 install uninstall clean
 
@@ -77,8 +79,11 @@ test-tools bench bench-latency bench-cluster bench-containers bench-layers bench
 	bench-cloud bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
-	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
-		$$(scripts/precompile-headers -O0 $(SWIFT))
+	$(DEBUG) --build-tests
+
+# The part of `make build` that the demo needs. It removes its plan, which `make build` must not use: see NEW_PLAN.
+build-programs: deps-build
+	@trap 'rm -f .build/debug.yaml' EXIT; for program in $(PROGRAMS); do $(DEBUG) --product "$$program"; done
 
 # One graph keeps every core busy, which saves more than the simulator and the tests' support modules in it cost.
 release: deps-build ## build optimized programs with a statically linked Swift runtime

@@ -95,7 +95,7 @@ fi
 [ ! -e "$CURRENT" ] || fail "a cluster is running on this machine; stop it: CHUNKD_CLUSTER_DIR=$(<"$CURRENT") cluster/down"
 
 scripts/install-deps demo
-build_programs chunkgate chunkd chunksnap chunkctl
+build_programs chunkd chunksnap chunkgate chunkctl
 forget_settings
 work=$(mktemp -d "$parent/chunkd-demo-XXXXXX")
 chmod 755 "$work"

@@ -74,14 +74,16 @@ build_programs() {
         PROGRAMS=$PWD/.build/release
         return
     fi
-    # Whole modules at once: a fifth less work than file by file, which only a second build gains from. Without -num-threads the
-    # compiler writes one object for all files, and the build looks for one for each.
-    local options=(--disable-index-store -debug-info-format none
-        -Xswiftc -whole-module-optimization -Xswiftc -num-threads -Xswiftc 2)
     PROGRAMS=$PWD/.build/debug
-    # shellcheck disable=SC2016  # for the inner shell
-    programs=$* scripts/quietly "Building chunkd, which takes several minutes the first time" \
-        sh -ec 'for program in $programs; do "$@" --product "$program"; done' sh "${SWIFT:-swift}" build "${options[@]}"
+    [ -x "$PROGRAMS/chunkd" ] || echo "The first run compiles chunkd, which takes $(compile_time "$(nproc)"). make check reuses the result."
+    scripts/quietly "Building chunkd" make --no-print-directory build-programs PROGRAMS="$*"
+}
+
+# compile_time CORES: an estimate for the debug programs, from a fast processor to a slow one.
+compile_time() {
+    # Modules wait for those that they import, so further cores stay idle.
+    local cpu_minutes=18 cores=$(($1 < 6 ? $1 : 6))
+    echo "about $((cpu_minutes / cores)) to $((2 * cpu_minutes / cores)) minutes on this machine"
 }
 
 # cannot_mount DIRECTORY: why this machine cannot mount images with their state there; nothing if it can.
