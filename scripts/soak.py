@@ -7,8 +7,6 @@ import time
 
 from job_queue import Job, Queue, Result
 
-SEED = "CHUNKD_TEST_SEED"
-
 
 def next_round(rotation: list[Job], seconds: float, workers: int) -> list[Job]:
     """The first jobs, as many as the workers usually finish in that time. At least one, so that a long job gets its turn."""
@@ -22,7 +20,7 @@ def next_round(rotation: list[Job], seconds: float, workers: int) -> list[Job]:
 
 def keep_finding(queue: Queue, result: Result, seed: str) -> str:
     """Saves the log where the job's next run leaves it alone. Returns a line for the report."""
-    command = f"{SEED}={seed} make soak JOBS={result.job.name}"
+    command = f"CHUNKD_TEST_SEED={seed} make soak JOBS={result.job.name}"
     path = queue.logs / "findings" / f"{result.job.name}-{seed}.log"
     path.parent.mkdir(exist_ok=True)
     path.write_text(f"{command}\n{result.log}")
@@ -35,12 +33,12 @@ def run(queue: Queue, jobs: list[Job], minutes: float | None) -> bool:
     end = math.inf if minutes is None else start + 60 * minutes
     rotation = sorted(jobs, key=lambda job: queue.records.last_pass(job.name))
     results: list[Result] = []
-    findings, given = [], os.environ.get(SEED)
+    findings, given = [], os.environ.get("CHUNKD_TEST_SEED")
     while rotation and time.monotonic() < end:
-        seed = os.environ[SEED] = given or str(random.SystemRandom().getrandbits(32))
+        seed = os.environ["CHUNKD_TEST_SEED"] = given or str(random.SystemRandom().getrandbits(32))
         given = None
         chosen = next_round(rotation, end - time.monotonic(), queue.workers)
-        print(f"{SEED}={seed} for", *(job.name for job in chosen), flush=True)
+        print(f"CHUNKD_TEST_SEED={seed} for", *(job.name for job in chosen), flush=True)
         ended = queue.run_all(chosen)
         results += ended
         findings += [keep_finding(queue, result, seed) for result in ended if result.is_failure]
