@@ -5,6 +5,8 @@ SHELL := /bin/bash
 
 SWIFT ?= swift
 RELEASE = $(COMPILE) -c release --disable-local-rpath $(RELEASE_FLAGS) $(SMALL_INDEX) $$(scripts/precompile-headers -O2 $(SWIFT))
+# The plan that the build of one product leaves behind would also build the programs of all dependencies, and fail on protoc.
+NEW_PLAN := --disable-build-manifest-caching
 # SwiftPM indexes test targets, and by default every module that they import.
 SMALL_INDEX := -Xswiftc -index-ignore-system-modules -Xswiftc -index-ignore-clang-modules
 # Only as much debug information as backtraces and profilers need. For a debugger: make release RELEASE_FLAGS=
@@ -14,6 +16,8 @@ RELEASE_FLAGS ?= -Xswiftc -gline-tables-only -Xcxx -gline-tables-only
 DEBUG_FLAGS ?= -driver-batch-count 1 -index-ignore-system-modules -index-ignore-clang-modules -use-ld=lld -gline-tables-only
 # The same for C++, which is the TLS library of SwiftNIO.
 DEBUG_CXX_FLAGS ?= -gline-tables-only -index-ignore-system-symbols -index-ignore-macros
+DEBUG = $(COMPILE) $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
+	$$(scripts/precompile-headers -O0 $(SWIFT))
 # Compilers are faster with jemalloc and huge pages, above all in virtual machines.
 ALLOCATOR := LD_PRELOAD=libjemalloc.so.2 MALLOC_CONF=thp:always,metadata_thp:always,dirty_decay_ms:-1
 # Without deterministic hashing, SwiftPM orders SwiftProtobuf's options at random, and recompiles it after every other plan.
@@ -22,10 +26,12 @@ COMPILE = $(ALLOCATOR) SWIFT_DETERMINISTIC_HASHING=1 $(SWIFT) build $(LINK_COMMI
 LINK_COMMIT = -Xlinker "$$(scripts/version object)"
 PREFIX ?= /usr/local
 DESTDIR ?=
-# For `make check`, `make test` and `make test-long`: only these jobs. A name may contain *; `scripts/test --help` has more.
+# For `make check`, `make test`, `make test-long` and `make soak`: only these jobs. A name may contain *; `scripts/test --help` has more.
 JOBS ?=
 # RESUME=1 leaves out the jobs that have passed on the current programs.
 RESUME ?=
+# For `make soak`: how long it begins jobs. By default, each job runs once.
+MINUTES ?=
 RUN_JOBS = set -f; SWIFT="$(SWIFT)" FUZZ_SECONDS="$(FUZZ_SECONDS)" scripts/test $(if $(filter-out 0 false no,$(RESUME)),--resume)
 # Seconds each fuzz target runs.
 FUZZ_SECONDS ?= 10
@@ -55,7 +61,7 @@ PACKAGES ?= .build/packages
 # The output of `make release`. If BUILT is set, `make install` installs that directory and builds nothing.
 BUILT ?= .build/release
 
-.PHONY: help deps build release release-tests check test test-long test-tools test-engines test-kubernetes demo bench bench-latency \
+.PHONY: help deps build build-programs release release-tests check test test-long soak test-tools test-engines test-kubernetes demo bench bench-latency \
 	bench-cluster bench-containers bench-layers bench-fleet bench-kubernetes compare-images bench-models chaos many-images power-cuts mutants \
 	bench-cloud simulate fuzz lint chart units image push packages try-host try-kernel arm64 try-arm64 install uninstall clean
 
@@ -73,18 +79,21 @@ test-tools bench bench-latency bench-cluster bench-containers bench-layers bench
 	bench-cloud bench-models many-images mutants chart units try-host try-kernel: deps-test
 
 build: deps-build ## build everything in debug mode, including the tests
-	$(COMPILE) --build-tests $(addprefix -Xswiftc ,$(DEBUG_FLAGS)) $(addprefix -Xcxx ,$(DEBUG_CXX_FLAGS)) \
-		$$(scripts/precompile-headers -O0 $(SWIFT))
+	$(DEBUG) --build-tests
 
+# The part of `make build` that the demo needs. It removes its plan, which `make build` must not use: see NEW_PLAN.
+build-programs: deps-build
+	@trap 'rm -f .build/debug.yaml' EXIT; for program in $(PROGRAMS); do $(DEBUG) --product "$$program"; done
+
+# One graph keeps every core busy, which saves more than the simulator and the tests' support modules in it cost.
 release: deps-build ## build optimized programs with a statically linked Swift runtime
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
-		for program in $(PROGRAMS); do $(RELEASE) --product "$$program"; done; \
+		$(RELEASE) $(NEW_PLAN); \
 		echo "$$sources" >.build/release/sources.sha256
 
-# The plan that `make release` leaves behind would also build the programs of all dependencies, and fail on protoc.
 release-tests: deps-build ## build the optimized programs, and the tests from the same objects
 	@sources=$$(scripts/version sources); rm -f .build/release/sources.sha256; \
-		$(RELEASE) --build-tests --disable-build-manifest-caching; \
+		$(RELEASE) --build-tests $(NEW_PLAN); \
 		echo "$$sources" >.build/release/sources.sha256
 
 check: build deps-lint ## after an edit: build for debugging, lint the changed files, and run their unit tests (no root)
@@ -93,8 +102,11 @@ check: build deps-lint ## after an edit: build for debugging, lint the changed f
 test: test-tools release-tests ## test the optimized programs; without root or Linux 7.0.7, some jobs are skipped
 	@$(RUN_JOBS) $(JOBS)
 
-test-long: test-tools deps-package release-tests ## fuzzing, other kernels, engines and clusters, kills, power cuts, mutants, data races (root)
+test-long: test-tools deps-package release-tests ## slow scenarios, upgrades, other kernels, engines and clusters, with a fixed seed (root)
 	@$(RUN_JOBS) --tier long $(JOBS)
+
+soak: test-tools deps-package release-tests ## search for MINUTES with new seeds: histories, kills, fuzzing, mutants, data races, variants (root)
+	@$(RUN_JOBS) --tier soak $(if $(MINUTES),--minutes $(MINUTES)) $(JOBS)
 
 # The jobs have no network. One whose tools could not be downloaded is skipped.
 test-tools:
@@ -102,12 +114,14 @@ test-tools:
 	@for programs in kubernetes helm cosign docker "containerd 1.7" "containerd 2.1"; do cluster/kubernetes/programs $$programs >/dev/null || true; done
 	@scripts/check-chart prepare || true
 
-test-engines: ## the part of test-long that runs the engines for older kernels (root)
+test-engines: ## the parts of test-long and soak that run the engines for older kernels (root)
 	@$(MAKE) --no-print-directory test-long JOBS='engine-*'
+	@$(MAKE) --no-print-directory soak JOBS='engine-*'
 
 test-kubernetes: ## test the chart on real clusters: every scenario, engine and IP family (root)
 	@$(MAKE) --no-print-directory test JOBS='kubernetes containerd-config'
 	@$(MAKE) --no-print-directory test-long JOBS='kubernetes-*'
+	@$(MAKE) --no-print-directory soak JOBS='kubernetes-*'
 
 try-kernel: release ## read images under faults on six of Debian's kernels, or on KERNELS, in an emulator (30 minutes)
 	@CHUNKD_PROGRAMS=$$PWD/.build/release scripts/try-kernel --kills $(KILLS) $(KERNELS)
@@ -123,7 +137,6 @@ demo: ## run three nodes and a registry, and show an image loading lazily (root)
 	@SWIFT="$(SWIFT)" cluster/demo.sh
 
 bench: release ## measure the main results, and update docs/performance.md (root, 10 minutes)
-	@$(RELEASE) --product chunksim
 	@Benchmarks/run
 	@Benchmarks/publish
 
@@ -138,7 +151,6 @@ bench-layers: release ## measure shared layers and 1,000 images on a node, with 
 	@Benchmarks/publish
 
 bench-fleet: release ## measure a month of a cluster in miniature beside overlayfs, and layers of up to 20 GiB (root)
-	@$(RELEASE) --product chunksim
 	@Benchmarks/run fleet fleet-mirror fleet-nights fleet-retained fleet-tight fleet-ample mirror-slow-layer fleet-start \
 		simulated-fleet large-zstd large-memory
 	@Benchmarks/publish
