@@ -64,30 +64,75 @@ outlasts_signal() {
 }
 
 # still_runs TASK PID
-still_runs() { ctr tasks ls | grep -E "^$1 +$2 +RUNNING" >/dev/null; }
-# On a starved node, a shim does not answer for a while as containerd starts. containerd kills the container of such a shim.
+still_runs() { ctr -n other tasks ls | grep -E "^$1 +$2 +RUNNING" >/dev/null; }
+# has_postponed UNIT
+has_postponed() { on journalctl -o cat -u "$1" | grep 'waiting to restart containerd: .*shim does not answer (task slow' >/dev/null; }
+# On a starved node, a shim does not answer for a while. As containerd starts, it kills the container of such a shim, also
+# outside the kubelet's namespace.
 keeps_slow_container() {
     local container shim
     install -D /bin/busybox "$work/disk/slow/sleep"
     # The node's control groups are read-only. Without one, runc lists no process, and containerd would drop the task.
     install /dev/stdin "$work/disk/slow/runc" <<'SH'
 #!/bin/sh
-case $* in *" ps "*) exec echo "[$(cat /run/containerd/io.containerd.runtime.v2.task/k8s.io/slow/init.pid)]" ;; esac
+case $* in *" ps "*) exec echo "[$(cat /run/containerd/io.containerd.runtime.v2.task/other/slow/init.pid)]" ;; esac
 exec runc --rootless=true "$@"
 SH
-    ctr run --detach --null-io --cgroup '' --cpu-shares 0 --runc-binary /var/lib/slow/runc --rootfs /var/lib/slow slow /sleep 1000
-    container=$(ctr tasks ls | awk '$1 == "slow" { print $2 }')
+    ctr -n other run --detach --null-io --cgroup '' --cpu-shares 0 --runc-binary /var/lib/slow/runc --rootfs /var/lib/slow slow /sleep 1000
+    container=$(ctr -n other tasks ls | awk '$1 == "slow" { print $2 }')
     shim=$(on awk '$1 == "PPid:" { print $2 }' "/proc/$container/status")
-    echo "kill -STOP $shim; (sleep 12; kill -CONT $shim) &" >"$work/disk/before-start"
-    # The CRI does not know the container, so it counts as being created until it is older than containerd.
-    sleep 2
     restart
     still_runs slow "$container" || fail "the container does not survive an ordinary restart"
+
+    on kill -STOP "$shim"
     installs
-    restarts 1 "beside a slow shim"
-    still_runs slow "$container" || fail "the restart has killed a container whose shim was slow"
+    restarts 0 "beside a silent shim"
+    said 'waiting to restart containerd: .*shim does not answer (task slow in the namespace other)'
+    on mkdir /run/chunkd-doctor
+    start_pod chunkgate-host supervise
+    await on grep -x "containerd must be restarted, and a container's shim does not answer" /run/chunkd-doctor/outcome
+    restarts 0 "while the pod waits for the shim"
+    on kill -CONT "$shim"
+    await on test -e /run/chunkd-doctor/installed
+    end_pod
+    on rm -r /run/chunkd-doctor
+    await has_settled
+    restarts 1 "once the shim answers"
+    still_runs slow "$container" || fail "the installation has killed a container whose shim was slow"
+
+    on kill -STOP "$shim"
+    (
+        trap 'on kill -CONT "$shim"' EXIT
+        await has_postponed chunkgate-remove
+        restarts 0 "a removal beside a silent shim"
+    ) &
+    removes
+    wait $!
+    still_runs slow "$container" || fail "the removal has killed a container whose shim was slow"
+
+    # containerd starts with the settings, but without its CRI. The shim stalls before the settings are undone.
+    printf '%s\n' "sed -i 's/default_runtime_name = .*/default_runtime_name = \"absent\"/' \"\$2\"" >"$work/disk/before-start"
+    ctr leases create --id 123456789-pull >/dev/null
+    installs
+    on mv /etc/systemd/system/chunkd-settle.service /root/
+    on systemctl daemon-reload
+    on systemctl restart containerd
+    await has_plugin snapshotter.v1 chunkd
+    restarts 1 "settings that fail"
+    on kill -STOP "$shim"
+    on mv /root/chunkd-settle.service /etc/systemd/system/
+    on systemctl daemon-reload
+    on systemctl start --no-block chunkd-settle
+    await has_postponed chunkd-settle
+    restarts 0 "a rollback beside a silent shim"
+    on kill -CONT "$shim"
+    await is_plain
+    await has_settled
+    still_runs slow "$container" || fail "the rollback has killed a container whose shim was slow"
+    ctr leases rm 123456789-pull >/dev/null
+
     on kill -KILL "$container"
-    await ctr containers rm slow
+    await ctr -n other containers rm slow
     rm -r "$work/disk"/{before-start,slow}
     removes
 }

@@ -124,9 +124,14 @@ heals_host() {
         printf "%s\n" SOCKET=/run/chunkd/snapshotter.sock STATE_DIR=/var/lib/chunkd HOSTS_DIR= CLASS=false DEFAULT=true >settings
         chunksnap installer config derive node.toml ./settings >/etc/containerd/config.toml
         systemctl enable --quiet chunkgate chunkd chunksnap'
+    # The file as release 0.6.0 has derived it.
+    on sed -i -e "1c# Derived by chunkd at each start of containerd. Change the node's own configuration, not this file." \
+        -e '/timeout.shim.load/s/5s/20s/' /etc/containerd/config.toml
+    on grep -q 'shim.load.*20s' /etc/containerd/config.toml || fail "the file lacks the longer wait for shims"
     power_off
     boot
     await has_repaired
+    on containerd config dump | grep 'shim.load.*[^0-9]5s' >/dev/null || fail "the host keeps the longer wait for shims"
     import 1 --snapshotter chunkd
     discard
     ! has_event '' || fail "a loss is reported on a new host"

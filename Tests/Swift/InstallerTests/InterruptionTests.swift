@@ -83,6 +83,26 @@ import Testing
         #expect(interruptions > 20)
     }
 
+    /// A silent shim postpones each restart in turn, including a rollback.
+    @Test(arguments: stories.filter { $0.restarts > 0 }, [Layout.kubeadm, .k3s])
+    func aPostponedRestartFollowsLater(story: Story, layout: Layout) async throws {
+        let whole = try await node(story, layout)
+        let ending = try await whole.run(story.action, story.variables)
+        for done in 0..<story.restarts {
+            let node = try await node(story, layout)
+            node.beforeStep = { [unowned node] step in
+                guard case .restartContainerd = step, node.restarts == done else { return nil }
+                return .wait("silent")
+            }
+            for _ in 0..<2 {
+                #expect(try await node.run(story.action, story.variables) == .waiting("silent"), "after \(done)")
+            }
+            node.beforeStep = { _ in nil }
+            #expect(try await node.run(story.action, story.variables) == ending, "after \(done)")
+            #expect(node.restarts == story.restarts && node.startsPods && node.persistent == whole.persistent)
+        }
+    }
+
     /// At a boot, containerd fails with settings that it had accepted. No pod can help.
     @Test(arguments: [Layout.kubeadm, .k3s], [true, false])
     func theSettlerBringsContainerdBack(layout: Layout, isContainerdsFault: Bool) async throws {

@@ -1,6 +1,6 @@
 /// The installer's migrations: they take over or remove the files that earlier releases have left on a node.
 /// docs/internals/formats/node.md describes the present files.
-enum NodeMigrations {
+package enum NodeMigrations {
     /// Scripts in HOST_DIR, which `chunksnap installer` replaces.
     static let formerPrograms = ["containerd-host", "containerd.sh", "containerd-images", "volumes.sh"]
     /// Units in /run, which would not outlast a reboot.
@@ -31,6 +31,22 @@ enum NodeMigrations {
         guard let stored = draft.node.files[draft.paths.snapshotOptions] else { return }
         let kept = stored.split(separator: " ", omittingEmptySubsequences: false).filter { $0 != formerOption }
         draft.write(draft.paths.snapshotOptions, kept.joined(separator: " "), for: Units.snapshotter)
+    }
+
+    /// Release 0.6.0 raised containerd's wait for a shim from 5 s to 20 s, with which one hung pod can outlast systemd's
+    /// limit of a start. On a host, that is stored in the file that `config derive` has printed.
+    /// - Parameter replaced: the administrator's file from before, which may have had that value already.
+    /// - Returns: the file with containerd's default, or nil if it needs no change.
+    package static func withDefaultShimWait(_ config: String, replaced: String?) -> String? {
+        let (header, name) = ("# Derived by chunkd at each start of containerd.", "io.containerd.timeout.shim.load")
+        func isLonger(_ line: String) -> Bool { line.filter { !" \t\"'".contains($0) } == name + "=20s" }
+        var lines = config.lines
+        guard config.hasPrefix(header), let index = lines.firstIndex(where: isLonger),
+            replaced.map({ $0.hasPrefix(header) || !$0.lines.contains(where: isLonger) }) ?? true
+        else { return nil }
+        lines[index] = "\"\(name)\" = \"5s\""
+        // With the new header, the administrator may choose any value.
+        return Derivation.hostHeader + lines.dropFirst().joined(separator: "\n")
     }
 
     /// Release 0.1.0 wrote marked lines into the node's file. False if it has none.

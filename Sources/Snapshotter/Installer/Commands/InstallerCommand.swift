@@ -117,15 +117,20 @@ package enum InstallerCommand {
 
     private static func onNode(_ action: DesiredState.Action, settings: String) async throws {
         let machine = HostMachine(try stored(action, in: settings), root: "", variables: [:])
-        let deadline = Monotonic.now.adding(milliseconds: 30_000)
+        // Only the timer comes back by itself.
+        let deadline = Monotonic.now.adding(milliseconds: action == .remove(byTimer: true) ? 30_000 : 300_000)
         while true {
             switch try await machine.run() {
             case .finished(.failed(let reason)): throw InstallError(reason)
             case .finished: return
-            case .waiting where Monotonic.now < deadline: try await Task.sleep(for: .milliseconds(500))
             case .waiting(let reason):
-                guard action == .remove(byTimer: true) else { throw InstallError("\(reason): not removed") }
-                return machine.log.say("waiting to restart containerd: \(reason)")
+                machine.log.sayOnce("waiting to restart containerd: \(reason)")
+                guard Monotonic.now < deadline else {
+                    if action == .remove(byTimer: true) { return }
+                    throw InstallError(
+                        "\(reason): \(action == .settle ? "containerd was not restarted" : "not removed")")
+                }
+                try await Task.sleep(for: .milliseconds(500))
             }
         }
     }

@@ -71,11 +71,13 @@ struct Supervisor {
                     InstallLog.fail(reason)
                 case .finished(let outcome): return outcome
                 case .waiting(let reason):
-                    report.write(.waiting, "containerd must be restarted, and the node is busy", detail: reason)
+                    let isSilent = reason.hasPrefix(SilentShims.reasonToWait)
+                    let obstacle = isSilent ? SilentShims.reasonToWait : "the node is busy"
+                    report.write(.waiting, "containerd must be restarted, and \(obstacle)", detail: reason)
                     let waited = Monotonic.now.milliseconds(since: start) / 1000
                     if waited >= complaints * Self.complaintSeconds {
                         let advice =
-                            waited < Self.complaintSeconds || machine.isCopying
+                            waited < Self.complaintSeconds || machine.isCopying || isSilent
                             ? "" : ". It has not been quiet for \(waited / 60) minutes: cordon the node"
                         log.say("waiting to restart containerd: \(reason)\(advice)")
                         complaints += 1

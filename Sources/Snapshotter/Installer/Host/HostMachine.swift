@@ -85,12 +85,25 @@ final class HostMachine: Machine {
 
     /// All that the installer does on a host, whose units and containerd's settings are the administrator's.
     func repairHost() async throws {
+        restoreShimWait()
         runtime = try await runtimeObserver.observe(isOnTrial: false)
         guard runtime.hasSnapshotter else { return log.say("no running containerd uses chunksnap: nothing to repair") }
         try await repair.run(on: runtime, seconds: 60)
         // The repair keeps the images that overlayfs has, whose layers containerd may have discarded.
         if repair.hasFoundLoss, runtime.config?.snapshotter == "chunkd" {
             _ = await adopt(isRequired: false, isLastChance: true)
+        }
+    }
+
+    private func restoreShimWait() {
+        let path = Paths.containerdConfig
+        tolerating("cannot restore containerd's wait for shims") {
+            // docs/install/host.md installs the file with `cp -b`.
+            guard let config = try files.checkedText(path, limit: ContainerdConfig.maxBytes),
+                let text = NodeMigrations.withDefaultShimWait(config, replaced: files.text(path + "~"))
+            else { return }
+            try EditedFile(files.local(path)).write(Array(text.utf8), mode: 0o644)
+            log.say("\(path): io.containerd.timeout.shim.load is 5s again, from containerd's next start on")
         }
     }
 
@@ -155,10 +168,14 @@ final class HostMachine: Machine {
     func reasonToWait() async -> String? {
         let socket = try? File(naming: files.local(runtime.address)).modificationSeconds()
         let isAwaited = files.isAwaited(pod: podUID, runDirectory: desired.runDirectory)
-        do { return try await Activity(of: client, startedAt: socket ?? 0, isAwaited: isAwaited).reasonToWait } catch {
-            return "containerd does not say what it is doing: \(error)"
-        }
+        do {
+            let activity = try await Activity(of: client, startedAt: socket ?? 0, isAwaited: isAwaited)
+            if let reason = activity.reasonToWait { return reason }
+            return try await shims.find()
+        } catch { return "containerd does not say what it is doing: \(error)" }
     }
+
+    private var shims: SilentShims { SilentShims(socket: files.local(runtime.address)) }
 
     // MARK: - Changing
 
@@ -254,6 +271,13 @@ final class HostMachine: Machine {
     }
 
     private func restartContainerd(_ purpose: Step.Purpose) async throws -> Continuation {
+        // A rollback waits for no quiet node, and other plans have steps after that wait.
+        if [.up, .broken].contains(runtime.health) {
+            do { if let reason = try await shims.find() { return .wait(reason) } } catch {
+                // A containerd that does not answer must get its previous settings back.
+                if purpose != .rollback { return .wait("containerd does not list its tasks: \(error)") }
+            }
+        }
         log.say("restarting containerd; running containers continue")
         let unit = runtime.platform.unit
         do {

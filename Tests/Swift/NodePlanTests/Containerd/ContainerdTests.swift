@@ -41,11 +41,28 @@ import Testing
         )
     }
 
-    @Test(arguments: [("5s", "20s"), ("2s", "2s"), ("1m", "1m")])
-    func onlyTheDefaultWaitForAShimIsExtended(own: String, expected: String) throws {
+    @Test(arguments: ["5s", "2s", "1m"]) func theNodeKeepsItsWaitForAShim(own: String) throws {
         let name = "io.containerd.timeout.shim.load"
         let node = try Layout(name: "", settings: "[timeouts]\n'\(name)' = '\(own)'").config()
-        #expect(try Derivation(node, settings).config[["timeouts", name]]?.scalar == expected)
+        #expect(try Derivation(node, settings).config[["timeouts", name]]?.scalar == own)
+    }
+
+    @Test func aHostLosesOnlyTheWaitThatWasDerivedForIt() throws {
+        let name = "io.containerd.timeout.shim.load"
+        func config(_ wait: String) throws -> TOML {
+            try Derivation(Layout(name: "", settings: "[timeouts]\n'\(name)' = '\(wait)'").config(), settings).config
+        }
+        let header =
+            "# Derived by chunkd at each start of containerd. Change the node's own configuration, not this file.\n"
+        let longer = try config("20s").document
+        for replaced in [nil, "version = 2\n", header + longer] {
+            let migrated = try #require(NodeMigrations.withDefaultShimWait(header + longer, replaced: replaced))
+            #expect(try TOML(parsing: migrated) == config("5s") && migrated.hasPrefix(Derivation.hostHeader))
+        }
+        for own in [longer, Derivation.hostHeader + longer, header + (try config("1m").document)] {
+            #expect(NodeMigrations.withDefaultShimWait(own, replaced: nil) == nil)
+        }
+        #expect(NodeMigrations.withDefaultShimWait(header + longer, replaced: "[timeouts]\n  '\(name)' = '20s'") == nil)
     }
 
     @Test func containerdKeepsItsDefaultEntryForEROFSImages() throws {
