@@ -103,5 +103,8 @@ package struct WatchdogCommand: ParsableCommand {
                 logger.info("cannot report new images yet", metadata: ["error": "\($0)"])
             }
         }
+        _ = Task.detached { [containerd] in
+            try await UnlistedImages.keepReloading(ContainerdClient(socket: containerd)) { logger.info("\($0)") }
+        }
     }
 }

@@ -9,7 +9,8 @@ struct ReportPullsCommand: AsyncParsableCommand {
             EXAMPLES:
               chunkctl layers report
 
-            chunkd can then read a shared layer from the repository of each image that has it. On a host, \
+            chunkd can then read a shared layer from the repository of each image that has it. After each start of \
+            containerd, the command also has the CRI reload the images that it has skipped. On a host, \
             chunkd-pulls.service runs it as root.
             """, shouldDisplay: false)
 
@@ -19,6 +20,12 @@ struct ReportPullsCommand: AsyncParsableCommand {
     @OptionGroup var connection: ConnectionOptions
 
     func run() async throws {
+        let reloading = Task { [address] in
+            try await UnlistedImages.keepReloading(ContainerdClient(socket: address)) {
+                Console.note("chunkctl: \($0)")
+            }
+        }
+        defer { reloading.cancel() }
         var namespaces: [String: PulledImages] = [:]
         try await PulledImages.repeating {
             let names: [String] = try await ContainerdClient(socket: address).namespaces()
