@@ -283,6 +283,40 @@ labels_namespace() {
     [[ $(ctr namespaces ls) = *owner=operator* ]] || fail "another label of the namespace was lost"
 }
 
+lists_image() {
+    head -c 5 /dev/zero | on curl -sS -m 60 --http2-prior-knowledge --unix-socket $address --data-binary @- \
+        -H 'content-type: application/grpc' http://localhost/runtime.v1.ImageService/ListImages | grep -a registry.test/preloaded-1:1 >/dev/null
+}
+signal_chunksnap() { on systemctl kill --kill-who=main -s "$1" chunksnap; }
+# starts_beside_stall WHERE: containerd waits for a stalled chunksnap, but not forever, and keeps its images in both cases.
+starts_beside_stall() {
+    local since=@$EPOCHSECONDS
+    : >"$work/disk/starts"
+    signal_chunksnap STOP
+    on systemctl restart --no-block containerd
+    # containerd alone would have started, and given up on chunksnap, by then.
+    sleep 4
+    restarts 0 "$1, while chunksnap is stalled"
+    signal_chunksnap CONT
+    await lists_image
+    await has_settled
+    ! on journalctl --since "$since" -o cat -u containerd | grep 'whether image is unpacked' || fail "$1: the CRI has skipped images"
+    signal_chunksnap STOP
+    on systemctl restart containerd
+    await lists_image
+    signal_chunksnap CONT
+    await has_settled
+    restarts 2 "$1, after two stalls"
+    on journalctl --since "$since" -o cat -u containerd | grep 'chunksnap has not answered' >/dev/null || fail "$1: the time limit is not logged"
+}
+awaits_chunksnap() {
+    import 1
+    installs
+    await has_settled
+    starts_beside_stall "on Kubernetes"
+    removes
+}
+
 # A chunksnap that is away for a moment is no reason to restart containerd again, for the pod or for the node's own unit.
 outlasts_chunksnap() {
     local installer
@@ -303,6 +337,7 @@ outlasts_chunksnap() {
         if ! is_default || ! has_unpacked chunkd 20; then fail "the $installer did not finish the adoption"; fi
         removes
     done
+    awaits_chunksnap
 }
 
 # containerd's garbage collector leaves a link to a collected snapshot in its parent, which then refuses to be removed.

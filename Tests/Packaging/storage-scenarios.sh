@@ -116,6 +116,8 @@ heals_host() {
     for unit in "$repository"/packaging/systemd/*.service; do
         sed s,/usr/local/,/usr/,g "$unit" | on tee "/etc/systemd/system/${unit##*/}" >/dev/null
     done
+    sed s,/usr/local/,/usr/,g "$repository/packaging/systemd/containerd.conf" |
+        install -D -m 644 /dev/stdin "$root/usr/lib/systemd/system/containerd.service.d/chunksnap.conf"
     on systemd-sysusers - <"$repository/packaging/systemd/chunkd.sysusers"
     on tee /usr/lib/tmpfiles.d/chunkd.conf <"$repository/packaging/systemd/chunkd.tmpfiles" >/dev/null
     import 1
@@ -145,6 +147,7 @@ heals_host() {
         await has_event "${part#*:} was lost"
         ! has_event 'program directory' || fail "$part: a host has no program directory to lose"
     done
+    starts_beside_stall "on a host"
 }
 
 # shares_data DIRECTORY: its adopted files are reflinks.

@@ -10,7 +10,7 @@ struct ConfigCommand {
     private let applied = Environment.all["CONTAINERD_APPLIED"] ?? Paths.applied
 
     /// False for an invalid command line.
-    func run(_ verb: String, _ words: [String]) throws -> Bool {
+    func run(_ verb: String, _ words: [String]) async throws -> Bool {
         switch (verb, words.count) {
         case ("dump", 1...): print(try files.dump(words), terminator: "")
         case ("get", 2): print(Self.setting(words[1], of: try config(read(words[0]))) ?? "")
@@ -20,10 +20,14 @@ struct ConfigCommand {
                 throw InstallError("CLASS=true: chunkd has no runtime class. Delete that line, and set DEFAULT=true")
             }
             let derivation = try Derivation(config(read(words[0])), wanted)
-            print(Derivation.header + derivation.config.document, terminator: "")
+            print(Derivation.hostHeader + derivation.config.document, terminator: "")
         case ("prepare", 2...): try prepare(words[0], importing: nil, command: Array(words[1...]))
-        case ("import", 3...): try prepare(words[0], importing: words[1], command: Array(words[2...]))
-        case ("follow", 1): try follow(Paths(directory: words[0].parentDirectory))
+        case ("import", 3...):
+            await awaitSnapshotter(words[0])
+            try prepare(words[0], importing: words[1], command: Array(words[2...]))
+        case ("follow", 1):
+            await awaitSnapshotter(words[0])
+            try follow(Paths(directory: words[0].parentDirectory))
         default: return false
         }
         return true
@@ -51,6 +55,15 @@ struct ConfigCommand {
             "selinux": "\(config.usesSELinux)", "legacy": "\(config.hasInlineHosts)",
         ]
         return settings[name] ?? nil
+    }
+
+    /// Only for the verbs of `ExecStartPre=`, which has a time limit of its own. In `prepare`, the wait would shorten
+    /// containerd's.
+    private func awaitSnapshotter(_ path: String) async {
+        guard let wanted = files.text(path).flatMap(ContainerdSettings.init), wanted.isDefault,
+            Paths(directory: path.parentDirectory).settlerFiles.allSatisfy(files.exists), !files.exists(Paths.bypass)
+        else { return }
+        await SnapshotterWait(socket: wanted.socket).run()
     }
 
     /// Runs before each start. systemd looks up `ExecStart=` only afterwards, so a reload applies to the same start.

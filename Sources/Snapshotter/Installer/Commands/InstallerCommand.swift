@@ -19,6 +19,7 @@ package enum InstallerCommand {
           expire SETTINGS          the same, unless a pod has renewed the lease
           standby SETTINGS SOCKET  starts an agent on the node if no pod serves the control socket
           repair OPTION…           without the chart: repairs lost state; takes chunkctl snapshot-options
+          await OPTION…            without the chart: waits up to 20 s for chunksnap; takes chunkctl gate-options
           config dump COMMAND…     prints the configuration of containerd's COMMAND, with its drop-ins and defaults
           config get DUMP NAME     prints snapshotter, root, address, hosts, sandbox, discard, selinux or legacy
           config derive DUMP FILE  prints the configuration with chunkd; exits 1 with a reason if there is none
@@ -87,7 +88,8 @@ package enum InstallerCommand {
             try await Standby(stored(.settle, in: rest[0]), files: NodeFiles(root: "")).monitor(controlSocket: rest[1])
         case ("repair", 1...):
             try await HostMachine(DesiredState(hostOptions: rest), root: "", variables: [:]).repairHost()
-        case ("config", 1...) where try ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
+        case ("await", 1...): try await SnapshotterWait(gateOptions: rest).run()
+        case ("config", 1...) where try await ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
         case ("--help", 0), ("-h", 0): print(usage)
         default:
             StandardStreams.complain(usage)
