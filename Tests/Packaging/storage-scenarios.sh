@@ -116,6 +116,8 @@ heals_host() {
     for unit in "$repository"/packaging/systemd/*.service; do
         sed s,/usr/local/,/usr/,g "$unit" | on tee "/etc/systemd/system/${unit##*/}" >/dev/null
     done
+    sed s,/usr/local/,/usr/,g "$repository/packaging/systemd/containerd.conf" |
+        install -D -m 644 /dev/stdin "$root/usr/lib/systemd/system/containerd.service.d/chunksnap.conf"
     on systemd-sysusers - <"$repository/packaging/systemd/chunkd.sysusers"
     on tee /usr/lib/tmpfiles.d/chunkd.conf <"$repository/packaging/systemd/chunkd.tmpfiles" >/dev/null
     import 1
@@ -124,9 +126,14 @@ heals_host() {
         printf "%s\n" SOCKET=/run/chunkd/snapshotter.sock STATE_DIR=/var/lib/chunkd HOSTS_DIR= CLASS=false DEFAULT=true >settings
         chunksnap installer config derive node.toml ./settings >/etc/containerd/config.toml
         systemctl enable --quiet chunkgate chunkd chunksnap'
+    # The file as release 0.6.0 has derived it.
+    on sed -i -e "1c# Derived by chunkd at each start of containerd. Change the node's own configuration, not this file." \
+        -e '/timeout.shim.load/s/5s/20s/' /etc/containerd/config.toml
+    on grep -q 'shim.load.*20s' /etc/containerd/config.toml || fail "the file lacks the longer wait for shims"
     power_off
     boot
     await has_repaired
+    on containerd config dump | grep 'shim.load.*[^0-9]5s' >/dev/null || fail "the host keeps the longer wait for shims"
     import 1 --snapshotter chunkd
     discard
     ! has_event '' || fail "a loss is reported on a new host"
@@ -140,6 +147,7 @@ heals_host() {
         await has_event "${part#*:} was lost"
         ! has_event 'program directory' || fail "$part: a host has no program directory to lose"
     done
+    starts_beside_stall "on a host"
 }
 
 # shares_data DIRECTORY: its adopted files are reflinks.

@@ -19,6 +19,7 @@ package enum InstallerCommand {
           expire SETTINGS          the same, unless a pod has renewed the lease
           standby SETTINGS SOCKET  starts an agent on the node if no pod serves the control socket
           repair OPTION…           without the chart: repairs lost state; takes chunkctl snapshot-options
+          await OPTION…            without the chart: waits up to 20 s for chunksnap; takes chunkctl gate-options
           config dump COMMAND…     prints the configuration of containerd's COMMAND, with its drop-ins and defaults
           config get DUMP NAME     prints snapshotter, root, address, hosts, sandbox, discard, selinux or legacy
           config derive DUMP FILE  prints the configuration with chunkd; exits 1 with a reason if there is none
@@ -87,7 +88,8 @@ package enum InstallerCommand {
             try await Standby(stored(.settle, in: rest[0]), files: NodeFiles(root: "")).monitor(controlSocket: rest[1])
         case ("repair", 1...):
             try await HostMachine(DesiredState(hostOptions: rest), root: "", variables: [:]).repairHost()
-        case ("config", 1...) where try ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
+        case ("await", 1...): try await SnapshotterWait(gateOptions: rest).run()
+        case ("config", 1...) where try await ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
         case ("--help", 0), ("-h", 0): print(usage)
         default:
             StandardStreams.complain(usage)
@@ -117,15 +119,20 @@ package enum InstallerCommand {
 
     private static func onNode(_ action: DesiredState.Action, settings: String) async throws {
         let machine = HostMachine(try stored(action, in: settings), root: "", variables: [:])
-        let deadline = Monotonic.now.adding(milliseconds: 30_000)
+        // Only the timer comes back by itself.
+        let deadline = Monotonic.now.adding(milliseconds: action == .remove(byTimer: true) ? 30_000 : 300_000)
         while true {
             switch try await machine.run() {
             case .finished(.failed(let reason)): throw InstallError(reason)
             case .finished: return
-            case .waiting where Monotonic.now < deadline: try await Task.sleep(for: .milliseconds(500))
             case .waiting(let reason):
-                guard action == .remove(byTimer: true) else { throw InstallError("\(reason): not removed") }
-                return machine.log.say("waiting to restart containerd: \(reason)")
+                machine.log.sayOnce("waiting to restart containerd: \(reason)")
+                guard Monotonic.now < deadline else {
+                    if action == .remove(byTimer: true) { return }
+                    throw InstallError(
+                        "\(reason): \(action == .settle ? "containerd was not restarted" : "not removed")")
+                }
+                try await Task.sleep(for: .milliseconds(500))
             }
         }
     }
