@@ -213,7 +213,7 @@ class Host:
     def stored(self) -> list[str]:
         """What chunkgate stores of images."""
         return sorted(f"{kind}/{path.name}" for kind in ("blobs", "images", "layers", "lower", "mapped", "pulls")
-                      for path in (self.state / "gate" / kind).glob("*"))
+                      for path in (self.state / "gate" / kind).glob("*") if path.name != "CACHEDIR.TAG")
 
     def cpu_seconds(self) -> dict[str, float]:
         pids = {daemon: self.pids(daemon) for daemon in self.processes} | {"containerd": [self.containerd.process.pid]}

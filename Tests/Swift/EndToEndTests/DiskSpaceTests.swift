@@ -214,7 +214,7 @@ extension EndToEnd {
             try images.compare(tree, mount)
 
             let blobs = BytePath(node.stateDirectory + "/gate/blobs")
-            let blob = try #require(try blobs.entries().first)
+            let blob = try #require(try blobs.storedEntries().first)
             try Files.flipBit(blobs.appending(blob).appending("data").description, at: 3_000_000)
             #expect(try Wait.until(.seconds(30)) { try node.stat().integrity.verifyFailures == 1 })
             #expect(try Wait.until(.seconds(30)) { try node.stat().graduatedBlobs == 1 }, "it was not replaced")

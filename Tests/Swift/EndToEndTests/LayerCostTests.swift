@@ -206,7 +206,7 @@ extension EndToEnd {
             _ = try node.control(PrefetchReply.self, "prefetch", old)
             #expect(try Wait.until(.seconds(30)) { try node.stat().graduatedBlobs == 1 })
             let blobs = BytePath(node.stateDirectory + "/gate/blobs")
-            let blob = try #require(try blobs.entries().first)
+            let blob = try #require(try blobs.storedEntries().first)
             try Files.flipBit(blobs.appending(blob).appending("data").description, at: 3_000_000)
             let before: Int = try available()
 

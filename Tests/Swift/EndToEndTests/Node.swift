@@ -220,7 +220,7 @@ final class Node {
     /// "Residency map"): what a restart finds.
     func durableChunks() throws -> Int {
         let blobs = BytePath(stateDirectory + "/gate/blobs")
-        return try blobs.entries().reduce(0) { sum, name in
+        return try blobs.storedEntries().reduce(0) { sum, name in
             let bytes = try blobs.appending(name).appending("map").open(O_RDONLY).contents(limit: 1 << 20)
             let bankSize = bytes.count / 2
             // A bank's header of 104 bytes holds at 12 the length of header and bits.

@@ -145,12 +145,12 @@ extension EndToEnd {
             try node.unmount(mount)
             let removal = try node.control(["image", "rm", source.reference])
             #expect(removal.status == 0, "\(removal.errors)")
-            #expect(try BytePath(node.stateDirectory + "/gate/layers").entries().isEmpty, "layers are left")
+            #expect(try BytePath(node.stateDirectory + "/gate/layers").storedEntries().isEmpty, "layers are left")
             mount = try node.mount(source.reference)
             try source.compare(mount)
 
             let blobs = node.stateDirectory + "/gate/blobs/"
-            for name in try BytePath(blobs).entries() {
+            for name in try BytePath(blobs).storedEntries() {
                 try Files.flipBit(blobs + String(decoding: name, as: UTF8.self) + "/data", at: 5)
             }
             let found = try node.control(["verify", source.reference])
@@ -209,7 +209,8 @@ extension EndToEnd {
             try node.unmount(second)
             #expect(try node.control(["image", "rm", references[1]]).status == 0)
             for directory in ["gate/blobs", "gate/layers", "agent/content"] {
-                #expect(try Directory.names(node.stateDirectory + "/" + directory) == [], "left in \(directory)")
+                let left = try BytePath(node.stateDirectory + "/" + directory).storedEntries()
+                #expect(left.isEmpty, "left in \(directory)")
             }
             try node.expectHealthy()
         }

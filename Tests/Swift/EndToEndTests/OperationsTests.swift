@@ -24,7 +24,7 @@ extension EndToEnd {
             #expect(try node.control(VerifyReply.self, "verify", reference).badChunks == 0)
 
             let blobs = BytePath(node.stateDirectory + "/gate/blobs")
-            let blob = try #require(try blobs.entries().first)
+            let blob = try #require(try blobs.storedEntries().first)
             try Files.flipBit(blobs.appending(blob).appending("data").description, at: 3_000_000)
             let found = try node.control(["verify", reference])
             #expect(found.status == 1 && found.errors.contains("1 chunks"), "\(found.text)\(found.errors)")
@@ -53,7 +53,7 @@ extension EndToEnd {
             let besides = 64 << 10 as UInt64
             #expect((planned.freedBytes...planned.freedBytes + besides).contains(collected.freedBytes))
             #expect(try node.control(ImagesReply.self, "images").images.isEmpty)
-            #expect(try blobs.entries().isEmpty, "the blob's files are still there")
+            #expect(try blobs.storedEntries().isEmpty, "the blob's files are still there")
             try node.expectHealthy()
         }
 

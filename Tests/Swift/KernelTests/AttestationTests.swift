@@ -363,7 +363,7 @@ struct AttestationTests {
         }
         try fill(0)
         let blobs = gate.state + "/gate/blobs/"
-        try File(path: blobs + Directory.names(blobs)[0] + "/data", flags: O_WRONLY).writeAll([9], at: 5)
+        try File(path: blobs + storedEntries(blobs)[0] + "/data", flags: O_WRONLY).writeAll([9], at: 5)
         try fill(1)
         try #require(
             try Wait.until(.seconds(20)) { try client.counters()[.verifyFailures] == 1 }, "\(gate.process.log)")
@@ -394,7 +394,7 @@ struct AttestationTests {
         let layer = try Layer("a")
         #expect(try offer(layer.archive, headers: try Layer().headers, device: [], to: client) == UInt32(EACCES))
         #expect(try client.counters()[.falseVouchers] == 1)
-        #expect(try Directory.names(gate.state + "/gate/layers").isEmpty)
+        #expect(try storedEntries(gate.state + "/gate/layers").isEmpty)
         #expect(try offer(layer.archive, headers: layer.headers, device: layer.device, to: client) == UInt32(EACCES))
     }
 
@@ -451,7 +451,7 @@ struct AttestationTests {
             #expect(errno(try client.ask(.beginLayer(layer))) == 0, "layer \(number)")
             #expect(errno(try client.ask(.appendLayer(layer, count: 0))) == 0)
         }
-        #expect(try Directory.names(gate.state + "/gate/layers").isEmpty)
+        #expect(try storedEntries(gate.state + "/gate/layers").isEmpty)
     }
 
     @Test func interleavedLayersAreWrittenEachInItsOwnOrder() throws {
@@ -484,9 +484,9 @@ struct AttestationTests {
         let client = try gate.connect()
         let answers = try (0..<UInt8(17)).map { errno(try client.ask(.beginLayer(SHA256.hash([$0])))) }
         #expect(answers == Array(repeating: 0, count: 16) + [EAGAIN])
-        #expect(try Directory.names(gate.state + "/gate/layers").count == 16)
+        #expect(try storedEntries(gate.state + "/gate/layers").count == 16)
         client.close()
-        #expect(try Wait.until(.seconds(20)) { try Directory.names(gate.state + "/gate/layers").isEmpty })
+        #expect(try Wait.until(.seconds(20)) { try storedEntries(gate.state + "/gate/layers").isEmpty })
     }
 
     @Test func aNodesCertificateVouchesForNothing() throws {

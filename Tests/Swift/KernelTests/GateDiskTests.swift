@@ -91,7 +91,7 @@ struct GateDiskTests {
         let info = try client.open(image, mount: false)
         try fillAll(client, info, image)
         let blob = try handle(info)
-        let names = try Directory.names(gate.state + "/gate/blobs")
+        let names = try storedEntries(gate.state + "/gate/blobs")
         let path = gate.state + "/gate/blobs/" + (try #require(names.first)) + "/data"
         try File(path: path, flags: O_RDWR).writeAll([0xAA, 0xBB], at: UInt64(4 * GateImage.chunkSize + 5))
         let verify = GateProtocol.Request.verify(blob: blob, first: 0, count: 256)
@@ -128,8 +128,8 @@ struct GateDiskTests {
             return
         }
         #expect(bytes >= UInt64(big.count))
-        #expect(try Directory.names(gate.state + "/gate/blobs").isEmpty)
-        #expect(try Directory.names(gate.state + "/gate/images").isEmpty)
+        #expect(try storedEntries(gate.state + "/gate/blobs").isEmpty)
+        #expect(try storedEntries(gate.state + "/gate/images").isEmpty)
         gate.stop()
     }
 

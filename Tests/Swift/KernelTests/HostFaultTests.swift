@@ -77,7 +77,7 @@ struct HostFaultTests {
             try client.unmount(image)
             #expect(try client.ask(.removeImage(manifest: image.digest)) != done, "it has freed nothing")
         }
-        #expect(try Directory.names(gate.state + "/gate/blobs").isEmpty)
+        #expect(try storedEntries(gate.state + "/gate/blobs").isEmpty)
         #expect(try client.counters()[.selfEvents] == 0)
     }
 

@@ -243,7 +243,7 @@ struct InUseTests {
         let second = try RunningGate(scratch)
         defer { second.killAndUnmount() }
         #expect(errno(try second.connect().ask(.removeImage(manifest: other.digest))) == 0)
-        #expect(try Directory.names(images).isEmpty)
-        #expect(try Directory.names(blobs).isEmpty)
+        #expect(try storedEntries(images).isEmpty)
+        #expect(try storedEntries(blobs).isEmpty)
     }
 }

@@ -118,7 +118,7 @@ struct InstantTests {
             throw FixtureError("not removed after a death before \(call) \(number)")
         }
         for part in ["images", "blobs"] {
-            let left = try Directory.names("\(gate.state)/gate/\(part)")
+            let left = try storedEntries("\(gate.state)/gate/\(part)")
             #expect(left.isEmpty, "\(part) after a death before \(call) \(number)")
         }
         next.close()

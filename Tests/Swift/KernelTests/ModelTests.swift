@@ -112,7 +112,7 @@ final class ModelTests {
         client = try gate.connect()
     }
 
-    private func stored(_ kind: String) throws -> [String] { try Directory.names("\(gate.state)/gate/\(kind)") }
+    private func stored(_ kind: String) throws -> [String] { try storedEntries("\(gate.state)/gate/\(kind)") }
 
     @Test func filesAreStoredOnceAndSurviveARestart() throws {
         let (weights, config) = (random.bytes(3 * Self.chunk + 77), random.bytes(10))

@@ -128,7 +128,7 @@ struct ShortageTests {
             throw FixtureError("not removed \(step)")
         }
         for part in ["images", "blobs"] {
-            #expect(try Directory.names("\(gate.state)/gate/\(part)").isEmpty, "\(part) \(step)")
+            #expect(try storedEntries("\(gate.state)/gate/\(part)").isEmpty, "\(part) \(step)")
         }
         return shortage.hasFailed
     }

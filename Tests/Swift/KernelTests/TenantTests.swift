@@ -96,7 +96,7 @@ struct TenantTests {
         }
 
         func text(_ path: String) -> String { TemporaryDirectory.text(of: "\(gate.state)/gate/\(path)") }
-        func names(_ path: String) -> [String]? { try? Directory.names("\(gate.state)/gate/\(path)") }
+        func names(_ path: String) -> [String]? { try? storedEntries("\(gate.state)/gate/\(path)") }
     }
 
     static let done = GateProtocol.Event.reply(errno: 0, value: 0, message: "")

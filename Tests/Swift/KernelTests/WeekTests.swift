@@ -105,6 +105,6 @@ struct WeekTests {
             try close(item, last)
             _ = try remove(item, last)
         }
-        #expect(try Directory.names(disk.path + "/state/gate/blobs").isEmpty)
+        #expect(try storedEntries(disk.path + "/state/gate/blobs").isEmpty)
     }
 }

@@ -151,7 +151,7 @@ class Testbed(Cluster):
         expect_equal([log for log in self.logs() if re.search(f"{SECRET}|Signature=\\w", log.read_text(errors="replace"))], [])
         if self.is_reusable:
             for node in self.nodes:
-                if any(node.directory.glob("state/gate/images/*")):
+                if any(node.directory.glob("state/gate/images/*/")):
                     # The Hub service holds a file until it notices that its client has gone.
                     rig.until(10, f"node {node.number} is empty", lambda node=node: is_emptied(node))
             shutil.rmtree(self.scratch)

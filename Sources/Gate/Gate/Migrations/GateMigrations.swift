@@ -10,6 +10,7 @@ import LinuxSystem
 /// | 0.4.0 | a list of the withheld images | `withheldImages` |
 /// | 0.4.0, 0.5.0 | snapshots that need `metacopy` | `MetacopyMigration`, with `CopyUpProgram` |
 /// | 0.4.0, 0.5.0 | skeletons | `OldSkeletons` |
+/// | up to 0.6.0 | a `CACHEDIR.TAG` for the whole directory | `removeCacheTag` |
 final class GateMigrations: Sendable {
     let metacopy: MetacopyMigration
     private let skeletons: OldSkeletons
@@ -53,6 +54,18 @@ final class GateMigrations: Sendable {
         else {
             try retrying("unlink", target) { unlink(target) }
             return
+        }
+    }
+
+    // MARK: Backups
+
+    /// Removes the tag that kept containers' files out of backups. After a rollback, 0.6.0 writes it again, and renames
+    /// the tag in `blobs` as if it were an unused blob.
+    static func removeCacheTag(in root: String) {
+        for prefix in ["/", "/blobs/" + StoreFiles.removedPrefix] {
+            let path = root + prefix + StoreDirectory.cacheTag
+            guard Directory.exists(path) else { continue }
+            tolerating("cannot remove CACHEDIR.TAG") { try retrying("unlink", path) { unlink(path) } }
         }
     }
 

@@ -7,6 +7,7 @@ import LinuxSystem
 ///
 ///     FORMAT                          layout version
 ///     blobs/KEY/{data,map,index.caibx}
+///     empty/NUMBER
 ///     images/DIGEST/{manifest,bootstrap.erofs,spread.erofs,withheld,mnt/}
 ///     lower/SNAPSHOT -> ../images/DIGEST/mnt
 ///     pulls/MANIFEST
@@ -20,6 +21,7 @@ struct StoreDirectory {
     let root: String
 
     private static let format = "\(storedFormat)\n"
+    static let cacheTag: String = "CACHEDIR.TAG"
 
     /// Opens or makes the directory. With `needsMarks`, its file system must carry pre-content marks.
     func prepare(needsMarks: Bool) throws(StoreError) {
@@ -40,7 +42,8 @@ struct StoreDirectory {
                 errno: EOPNOTSUPP)
         }
         try Self.checkFormat(root + "/FORMAT")
-        Self.markAsCache(root + "/CACHEDIR.TAG")
+        GateMigrations.removeCacheTag(in: root)
+        for name in ["blobs", "images", "layers", "views"] { Self.markAsCache("\(root)/\(name)") }
         for parent in ["\(root)/blobs", "\(root)/images", "\(root)/layers"] {
             // Leftovers on a disk that is full or read-only stay until the next start. Readers are served all the same.
             for name in tolerating("cannot list leftovers", { try Directory.names(parent) }) ?? []
@@ -51,11 +54,13 @@ struct StoreDirectory {
     }
 
     /// Tells backup programs to leave the directory out (bford.info/cachedir): reading its files would make chunkd
-    /// fetch them.
-    private static func markAsCache(_ path: String) {
+    /// fetch them. No directory above `snapshots` may be marked, since that has the files that containers have written.
+    private static func markAsCache(_ directory: String) {
+        let path = "\(directory)/\(cacheTag)"
         guard !Directory.exists(path) else { return }
         // If the disk cannot be written now, the file is made at the next start.
         tolerating("cannot write CACHEDIR.TAG") {
+            try Directory.create(directory, mode: 0o700)
             try Directory.replaceFile(path, Array("Signature: 8a477f597d28d172789f06886806bc55\n".utf8), mode: 0o644)
         }
     }
@@ -91,7 +96,7 @@ struct StoreDirectory {
     /// The complete entries of `blobs`, `images` or `layers`, sorted.
     func names(of kind: String) throws(StoreError) -> [String] {
         try attempt("list \(kind)") { () throws(SystemError) in try Directory.names("\(root)/\(kind)") }
-            .filter { !$0.hasPrefix(".") }
+            .filter { !$0.hasPrefix(".") && !$0.hasPrefix(Self.cacheTag) }
     }
 
     /// The digests of all images on disk, sorted. Other names in the directory are passed over.

@@ -214,11 +214,11 @@ import Testing
         let manifest = try File(path: image.directory + "/manifest", flags: O_RDWR)
         try manifest.writeAll([0], at: 3)
         #expect(throws: StoreError.self) { try store.removeUnnamedBlobs() }
-        #expect(try Directory.names(scratch.appending("gate/blobs")).count == 1)
+        #expect(try Directory.names(scratch.appending("gate/blobs")).count { $0 != "CACHEDIR.TAG" } == 1)
         // A torn image can never be mounted: it goes at the next start, and its blob with it.
         #expect(try store.removeTornImages().map(\.0) == [image.digest])
         #expect(try store.removeUnnamedBlobs().blobs.count == 1)
-        #expect(try Directory.names(scratch.appending("gate/blobs")).isEmpty)
+        #expect(try Directory.names(scratch.appending("gate/blobs")) == ["CACHEDIR.TAG"])
     }
 
     /// Only the first of these failures lets an engine fall back to serving the image as a tree.
