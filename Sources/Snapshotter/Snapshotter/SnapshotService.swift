@@ -16,6 +16,7 @@ package struct SnapshotService: Sendable {
     let pending: PendingLayers
     let reuse: LayerReuse?
     private let delayed: DelayedPulls?
+    private let sweeper: PullSweeper?
     let counters: SnapshotCounters = SnapshotCounters()
     private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
@@ -34,10 +35,12 @@ package struct SnapshotService: Sendable {
 
     init(
         ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger,
-        reuse: LayerReuse? = nil, delayed: DelayedPulls? = nil, now: @escaping @Sendable () -> Int64
+        reuse: LayerReuse? = nil, delayed: DelayedPulls? = nil, sweeper: PullSweeper? = nil,
+        now: @escaping @Sendable () -> Int64
     ) {
         self.reuse = reuse
         self.delayed = delayed
+        self.sweeper = sweeper
         self.ledger = ledger
         self.host = host
         self.logger = logger
@@ -64,7 +67,9 @@ package struct SnapshotService: Sendable {
             let layer = SnapshotRecord(
                 name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(),
                 labels: labels)
-            if try await pending.provide(layer, of: target, { try await takeLayer(target, parent: parent, labels) }) {
+            let fetch: PendingLayers.Fetch = { try await takeLayer(target, parent: parent, labels) }
+            if try await pending.provide(layer, of: target, sweeper?.watch(target, labels, in: ledger, fetch) ?? fetch)
+            {
                 reuse?.noteProvided(target.name)
                 delayed?.noteProvided(target, labels)
                 throw SnapshotError(.exists, "layer \(target.name) already exists, in image \(target.manifest)")
@@ -180,6 +185,7 @@ package struct SnapshotService: Sendable {
     package func stat(_ key: String) async throws -> SnapshotRecord {
         let isReuse: Bool = reuse?.isReuse(of: key) == true
         try await pending.awaitLayer(key)
+        sweeper?.noteListed(key)
         let record: SnapshotRecord = try await ledger.record(key)
         if isReuse { try await checkReuse(of: record) }
         if record.image != nil { try await delayed?.awaitStart(on: key) }
@@ -232,6 +238,7 @@ package struct SnapshotService: Sendable {
             }
         }
         let target: String? = wanted.count == 1 ? wanted[0].required(["labels", SnapshotLedger.targetLabel]) : nil
+        if let target { sweeper?.noteListed(target) }
         // containerd takes the first match. Its collector uses no filter, and must not see a pending layer.
         if let layer: SnapshotRecord = target.flatMap(pending.record) { try await page([layer]) }
         var last: UInt64 = 0

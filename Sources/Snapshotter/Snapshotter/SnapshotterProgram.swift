@@ -70,12 +70,14 @@ final class SnapshotterProgram: ServingProgram {
                 metadata: ["directory": "\(stateDirectory)", "reason": "\(reason)"])
         }
         let reuse = LayerReuse(node: node, directory: stateDirectory + "/snapshotter", logger: logger)
+        let sweeper = PullSweeper(node: node)
         let service: SnapshotService = SnapshotService(
             ledger: ledger, host: node, logger: logger, reuse: reuse,
-            delayed: DelayedPulls(agentSocket: node.agent.socket.path), now: now)
+            delayed: DelayedPulls(agentSocket: node.agent.socket.path), sweeper: sweeper, now: now)
         try await LedgerAudit(service).run()
         Task { try await LedgerAudit(service).keepSealing() }
         Task { try await service.keepViewsUsable() }
+        Task { try await sweeper.run(service) }
         await service.pending.restore()
         Task { try await service.counters.report(service, send: node.agent.report) }
         return service
