@@ -15,6 +15,8 @@ package struct MountRequest: Codable, Equatable, Sendable {
     package var hub: HubOverrides?
     /// For an `s3://` reference: the caller's credentials, region and endpoint, by the names of AWS's variables.
     package var s3: [String: String]?
+    /// When the data is downloaded; `background` if it is missing.
+    package var download: DownloadMode?
 
     package init(reference: String, pinnedDigest: Digest? = nil, hub: HubOverrides? = nil, s3: [String: String]? = nil)
     {

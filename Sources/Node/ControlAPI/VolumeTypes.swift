@@ -6,6 +6,8 @@ package struct VolumeRequest: Codable, Hashable, Sendable {
     package var credentials: VolumeCredentials?
     /// The pod that gets an Event about the mount. It grants nothing.
     package var podUID: String?
+    /// When the data is downloaded; `background` if it is missing.
+    package var download: DownloadMode?
 
     package init(reference: String, credentials: VolumeCredentials? = nil) {
         self.reference = reference

@@ -16,7 +16,9 @@ struct ReservationState {
     /// Whether the fetch engine runs only the covered jobs.
     var isHolding: Bool = false
     /// The last `requireReservations` that the gate has accepted, and its connection.
-    var lastSent: (connection: UInt64, areRequired: Bool)?
+    var lastSent: (connection: UInt64, policy: ReservationPolicy)?
+    /// The last call of `sendPolicy`.
+    var sending: Task<Void, Never>?
 }
 
 // A mounted image is hydrated only into space that the gate has allocated: docs/operate/storage.md, "Reserved space".
@@ -50,17 +52,32 @@ extension SpaceManager {
         if lacking > 0 { throw refusal(of: name, size: size, lacking: lacking) }
     }
 
-    /// Unmounts a native image that was just mounted for containers, and throws `noSpace`, unless its space is reserved.
-    /// A data set that is larger than the disk can only be meant to be read in part, and stays.
+    // MARK: - Whole images
+
+    /// Unmounts an image that was just mounted, and throws `noSpace`, unless its space is reserved. If it was read on
+    /// demand so far, it is hydrated from now on.
     package func requireReservation(of image: Digest, named name: String) async throws {
-        guard hydrator.settings.enabled, let job = hydrator.jobs[image], !reservations.covered.contains(job),
-            let keys = evictor.table.states[image]?.keys
-        else { return }
+        guard evictor.table.isMounted(image) else { return }
+        let job = hydrator.jobs[image]
+        if hydrator.settings.enabled, job.map(reservations.covered.contains) != true {
+            // The opener has evicted already for an image that has a job.
+            do { try await reserveRest(of: image, named: name, mayEvict: job == nil) } catch let refusal as ControlError
+            {
+                await toleratingAbsence("cannot unmount an image") { try await evictor.close(image) }
+                throw refusal
+            }
+        }
+        await endReadingOnDemand([image])
+    }
+
+    /// Reserves the space of an image's absent chunks, or throws `noSpace`.
+    package func reserveRest(of image: Digest, named name: String, mayEvict: Bool = true) async throws {
         let size = absentBytes(of: image)
-        let lacking = try await inGate { try await reserve(keys, of: size, mayEvict: false) }
-        guard lacking > 0, lacking != GateProtocol.exceedsDisk else { return }
-        await toleratingAbsence("cannot unmount an image") { try await evictor.close(image) }
-        throw refusal(of: name, size: size, lacking: lacking)
+        guard size > 0, let keys = evictor.table.states[image]?.keys else { return }
+        let lacking = try await evictor.locks.holding(image) { @ImageActor in
+            try await inGate { try await reserve(keys, of: size, mayEvict: mayEvict) }
+        }
+        if lacking > 0 { throw refusal(of: name, size: size, lacking: lacking) }
     }
 
     private func refusal(of name: String, size: UInt64, lacking: UInt64) -> ControlError {
@@ -74,9 +91,11 @@ extension SpaceManager {
 
     // MARK: - Hydration
 
-    /// Reserves the space of an image that was mounted. One that does not fit stays mounted, and is not hydrated.
+    /// Reserves the space of an image that was mounted. One that does not fit is not hydrated, and stays mounted
+    /// unless its request calls `requireReservation`.
     /// - Parameter isRequested: any cache may be evicted for it, even if it did not fit before.
     package func reserve(forHydrationOf image: Digest, isRequested: Bool = false) async {
+        await onDemandList.awaitRestore()
         guard let job = hydrator.jobs[image], !reservations.covered.contains(job),
             let keys = evictor.table.states[image]?.keys
         else { return }
@@ -100,16 +119,7 @@ extension SpaceManager {
 
     /// Reserves for the images that were mounted without a request to this agent, and tries those again that did not fit.
     package func maintainReservations() async {
-        let areRequired = hydrator.settings.enabled
-        if let connection = dependencies.gate.current?.number,
-            reservations.lastSent.map({ $0 == (connection, areRequired) }) != true
-        {
-            let isSent: Bool? = await toleratingAbsence("cannot tell chunkgate to require reservations") {
-                try await dependencies.gate.requireReservations(areRequired)
-                return true
-            }
-            if isSent == true { reservations.lastSent = (connection, areRequired) }
-        }
+        await maintainOnDemand()
         let jobs = Set(hydrator.jobs.values)
         reservations.covered.formIntersection(jobs)
         reservations.waiting = reservations.waiting.filter { jobs.contains($0.key) }

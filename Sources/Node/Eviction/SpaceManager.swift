@@ -40,7 +40,7 @@ package final class SpaceManager {
     let hydrator: Hydrator
     private let spools: SpoolTable
     private let shrinkMirror: Shrink
-    let directory: String
+    package nonisolated let directory: String
     package nonisolated let downloads: SpaceBudget
     package let duplicates: DuplicateChunks
     /// A change applies with the next maintenance.
@@ -52,6 +52,7 @@ package final class SpaceManager {
     /// Whether the last attempt to make room for a write found nothing to remove.
     private var isWriteRefused: Bool = false
     var reservations = ReservationState()
+    let onDemandList: OnDemandList
     /// After an eviction that freed too little: until when another is pointless, and whether space was scarce then.
     private var pause: (until: ContinuousClock.Instant, wasScarce: Bool)?
     var isEvicting: Bool = false
@@ -70,6 +71,7 @@ package final class SpaceManager {
         downloads.setMinFree(percent: settings.quota.minFreePercent)
         directory = settings.stateDirectory
         duplicates = DuplicateChunks(dependencies, directory: directory + "/agent")
+        onDemandList = OnDemandList(stateDirectory: directory, dependencies, hydrator)
         quota = settings.quota
     }
 
@@ -201,6 +203,11 @@ package final class SpaceManager {
     /// Frees the duplicate chunks of an image, and reserves its space if the request has not.
     package func noteOpened(_ image: Digest, _ blobs: [BlobParts]) {
         duplicates.share(blobs)
+        if isReadOnDemand(image) {
+            // The gate may have opened its blobs anew.
+            reservations.lastSent = nil
+            Task { await sendPolicy() }
+        }
         guard hydrator.jobs[image] != nil else { return }
         Task { await reserve(forHydrationOf: image) }
     }

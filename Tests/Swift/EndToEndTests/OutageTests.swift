@@ -26,7 +26,7 @@ extension EndToEnd {
             #expect(reader.wait(atMost: .seconds(60)) == 0, "\(reader.log)")
         }
 
-        @Test("below quota.minFree an image that fits is completed, and one that does not is reported")
+        @Test("below quota.minFree an image that fits is completed, and one that does not is refused")
         func shortDisk() throws {
             let images: Images = try Images()
             let disk: LoopFileSystem = try LoopFileSystem(.ext4, size: 256 << 20)
@@ -38,11 +38,15 @@ extension EndToEnd {
             #expect(Wait.until(.seconds(30)) { node.agentLog.contains("no image can be removed") })
             for (name, size) in [("large", 24 << 20), ("small", 2 << 20)] {
                 try node.build(try images.plainTree(name, [(name, size)]), to: images.reference(name))
-                _ = try node.mount(images.reference(name))
             }
+            let refused = try node.control([
+                "mount", images.reference("large"), try node.scratch.makeDirectory("large"),
+            ])
+            #expect(refused.status != 0 && refused.errors.contains("not enough space"), "\(refused.errors)")
+            _ = try node.mount(images.reference("small"))
             #expect(try Wait.until(.seconds(60)) { try node.stat().graduatedBlobs == 1 })
             let events: [NodeEvent] = try node.control(EventsReply.self, "events").events
-            #expect(events.filter { $0.kind == .imageStranded }.map(\.subject) == [images.reference("large")])
+            #expect(events.filter { $0.kind == .mountFailed }.map(\.subject) == [images.reference("large")])
             #expect(try disk.availableBytes() > 40 << 20)
         }
     }

@@ -68,6 +68,16 @@ import Testing
         #expect(try refusal([String(repeating: "k", count: 100_000): ""]).count < 300)
     }
 
+    @Test("a volume can say when its data is downloaded")
+    func download() throws {
+        for mode in ["background", "on-demand", "complete"] {
+            #expect(
+                try VolumeSource(attributes: model.merging(["download": mode]) { $1 }, secret: [:]).download == mode)
+        }
+        #expect(try VolumeSource(attributes: model, secret: [:]).download == nil)
+        #expect(try refusal(model.merging(["download": "lazy"]) { $1 }).contains("expected background, on-demand"))
+    }
+
     @Test("each origin gets only its own kind of credentials")
     func secrets() throws {
         let both = ["HF_TOKEN": "hf_a", ".dockerconfigjson": "{}", "HF_ENDPOINT": "http://other.example"]

@@ -1,16 +1,21 @@
-"""An image that was pulled keeps its disk space, and the pull that does not fit is the one that fails."""
+"""An image that was pulled or mounted keeps its disk space, and the request that does not fit is the one that fails."""
 
 import contextlib
+import errno
 import json
 import os
 import random
+import signal
+import time
+from pathlib import Path
 
 import pytest
 import rig
+from rig import docker
 from rig.container_host import Host
 from rig.containers import Disk
 from rig.cri import TIMEOUT
-from rig.memory_registry import Layer
+from rig.memory_registry import LOGIN, Layer
 
 from .scene import MEBIBYTE
 
@@ -28,6 +33,11 @@ def node(scene, seed):
     scene.random = random.Random(seed)
     with TinyDisk(str(scene.disk / "tiny")), Host(scene.disk / "tiny/node", scene.registry) as found:
         yield found
+
+
+def free_bytes(node):
+    disk = os.statvfs(node.state)
+    return disk.f_bavail * disk.f_frsize
 
 
 def leave_room(node, size):
@@ -53,6 +63,25 @@ def full_disk(node):
 
 def lazy_image(scene, *lower):
     return scene.image(*lower, scene.layer("data", SIZE), is_indexed=True)
+
+
+def mount(node, image, *options):
+    target = node.directory / f"mounted-{len(list(node.directory.glob('mounted-*')))}"
+    target.mkdir()
+    node.control("mount", *options, image.reference, target)
+    return target
+
+
+def volume(node, image, **fields):
+    """Asks as the CSI driver does, and returns the last line of the reply."""
+    request = json.dumps({"reference": image.reference, **fields})
+    reply = rig.run("curl", "-sS", "--unix-socket", node.sockets / "control.sock", "--json", request, "http://chunkd/v1/volumes")
+    return json.loads(reply.splitlines()[-1])
+
+
+def restart(node, hydrates):
+    with node.agent_stopped():
+        node.config.write_text(json.dumps(node.settings | {"hydrate": {"enabled": hydrates}}))
 
 
 def native_image(scene, node, name, size):
@@ -94,47 +123,126 @@ def test_pull_evicts(scene, node):
 
 
 def test_mount_that_does_not_fit(scene, node):
-    """It is read on demand, and hydrated once it fits. Until then, containerd does not get the image."""
-    image, target = lazy_image(scene), node.directory / "mounted"
-    target.mkdir()
+    image = lazy_image(scene)
     leave_room(node, SIZE // 2)
-    node.control("mount", image.reference, target)
-    with (target / "data").open("rb") as file:
-        assert file.read(100) == scene.files[image.layers[0]]["data"][:100]
-    rig.until(TIMEOUT, "it is reported", lambda: "the disk has no room for its remaining" in node.log("chunkd"))
+    before, mounts = free_bytes(node), node.mounts()
+    with pytest.raises(rig.Failed, match="not enough space.*set download to on-demand"):
+        mount(node, image)
+    for fields in ({}, {"download": "complete"}):
+        assert volume(node, image, **fields)["error"]["code"] == "noSpace"
     with pytest.raises(rig.Failed, match=REFUSAL):
         node.containerd.pull(image)
-    assert not node.is_complete(image)
+    assert node.mounts() == mounts and before - free_bytes(node) < SIZE / 4
     (node.directory / "ballast").unlink()
-    node.containerd.pull(image)
+    scene.check_files(mount(node, image), image.layers)
+
+
+@pytest.mark.parametrize("exception", ["attribute", "setting"])
+def test_reading_on_demand_leaves_min_free(scene, node, exception):
+    image = scene.image(scene.layer("data", 2 * SIZE), is_indexed=True)
+    if exception == "setting":
+        restart(node, hydrates=False)
+    leave_room(node, 3 * SIZE // 2)
+    target = mount(node, image, *(["--download", "on-demand"] if exception == "attribute" else []))
+    with (target / "data").open("rb") as file:
+        assert file.read(100) == scene.files[image.layers[0]]["data"][:100]
+        with pytest.raises(OSError) as failure:
+            file.read()
+    assert failure.value.errno in (errno.EIO, errno.ENOSPC)
+    disk = os.statvfs(node.state)
+    assert disk.f_bavail > 0.15 * disk.f_blocks
+    assert "may not take its file system below quota.minFree" in node.log("chunkgate")
+    (node.directory / "ballast").unlink()
+    node.containerd.retry(lambda: rig.run("md5sum", target / "data"))
+    scene.check_files(target, image.layers)
+
+
+@pytest.mark.parametrize("user", ["mount", "container"])
+def test_reading_on_demand_lasts_until_another_user_comes(scene, node, user):
+    image = lazy_image(scene)
+    before = free_bytes(node)
+    assert "result" in volume(node, image, download="on-demand")
+    restart(node, hydrates=True)
+    # The agent reserves for the images that it finds within two seconds.
+    time.sleep(3)
+    assert before - free_bytes(node) < SIZE / 2
+    if user == "mount":
+        mount(node, image)
+    else:
+        node.containerd.pull(image)
+    assert before - free_bytes(node) >= SIZE
     node.await_complete(image)
 
 
+def test_complete_download_first(scene, node):
+    mounted, private = lazy_image(scene), lazy_image(scene)
+    target = mount(node, mounted, "--download", "complete")
+    scene.registry.content[f"private/{private.repository}"] = scene.registry.content[private.repository]
+    reference = private.reference.replace(private.repository, f"private/{private.repository}")
+    reply = volume(node, private, reference=reference, download="complete", credentials=LOGIN)["result"]
+    assert reply["residentChunks"] == reply["chunks"]
+    with node.agent_stopped():
+        scene.check_files(target, mounted.layers)
+        scene.check_files(Path(reply["mountPath"]), private.layers)
+    assert volume(node, mounted, download="later")["code"] == "invalidRequest"
+
+
 def test_native_images(scene, node):
-    """A data set that is larger than the disk can only be meant to be read in part."""
-    small, huge = native_image(scene, node, "small", SIZE), native_image(scene, node, "huge", TinyDisk.SIZE)
+    images = native_image(scene, node, "small", SIZE), native_image(scene, node, "huge", TinyDisk.SIZE)
     leave_room(node, SIZE // 2)
-    with pytest.raises(rig.Failed, match=REFUSAL):
-        node.containerd.cri("Image", "PullImage", image={"image": small})
-    node.containerd.cri("Image", "PullImage", image={"image": huge})
+    # The second attempt finds the image in chunkgate.
+    for reference in images * 2:
+        with pytest.raises(rig.Failed, match=REFUSAL):
+            node.containerd.cri("Image", "PullImage", image={"image": reference})
+
+
+@pytest.mark.long
+def test_docker(scene, node):
+    first, second = lazy_image(scene), lazy_image(scene)
+    with docker.on_chunkd(node) as daemon, scene.registry.holding(*first.layers, *second.layers):
+        leave_room(node, SIZE * 7 // 4)
+        before = free_bytes(node)
+        daemon("pull", first.reference)
+        assert before - free_bytes(node) >= SIZE
+        with pytest.raises(rig.Failed, match=REFUSAL):
+            daemon("pull", second.reference)
+
+
+@pytest.mark.parametrize("kind", ["lazy", "native"])
+def test_canceled_pull_frees_its_space(scene, node, kind):
+    """The pull is canceled before containerd has a snapshot whose removal would end it."""
+    if kind == "native":
+        reference = native_image(scene, node, "canceled", SIZE)
+    else:
+        reference = scene.image(scene.layer("data", SIZE), scene.layer("app"), scene.base(), is_indexed=True).reference
+    before, pid = free_bytes(node), node.containerd.process.pid
+    # containerd requests the manifest and the config. Any other request is chunkd's, during the first `Prepare`.
+    manifest = scene.registry.content[reference.split("/")[1].split(":")[0]][reference.rsplit(":", 1)[1]]
+    config = json.loads(manifest)["config"]["digest"]
+
+    def stop_containerd(path):
+        if "/blobs/" in path and config not in path:
+            os.kill(pid, signal.SIGSTOP)
+
+    try:
+        with scene.registry.observing(stop_containerd):
+            pull = node.containerd.begin("Image", "PullImage", image={"image": reference})
+            rig.until(TIMEOUT, "the space is reserved", lambda: before - free_bytes(node) >= SIZE)
+        assert pull.cancel()
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    rig.until(15, "the space is free", lambda: before - free_bytes(node) < SIZE / 2)
+    node.containerd.cri("Image", "PullImage", image={"image": reference})
 
 
 def test_hydration_is_turned_on(scene, node):
     """The agent then finds an incomplete image without a reservation, as it does after an upgrade."""
-    def restart(hydrates):
-        with node.agent_stopped():
-            node.config.write_text(json.dumps(node.settings | {"hydrate": {"enabled": hydrates}}))
-
-    def free():
-        disk = os.statvfs(node.state)
-        return disk.f_bavail * disk.f_frsize
-
     image = lazy_image(scene)
-    restart(hydrates=False)
-    before = free()
+    restart(node, hydrates=False)
+    before = free_bytes(node)
     node.containerd.pull(image)
-    assert before - free() < SIZE / 2
+    assert before - free_bytes(node) < SIZE / 2
     with scene.registry.holding(*image.layers):
-        restart(hydrates=True)
-        rig.until(TIMEOUT, "the space is reserved", lambda: before - free() >= SIZE)
+        restart(node, hydrates=True)
+        rig.until(TIMEOUT, "the space is reserved", lambda: before - free_bytes(node) >= SIZE)
         assert not node.is_complete(image)

@@ -192,7 +192,10 @@ struct AgentServer: Sendable {
             if !gate.layers.take(request, number, files) { refuseForNow(number) }
         case .requireReservations(let areRequired):
             gate.images.reservations.areRequired.store(areRequired, ordering: .relaxed)
-            outbox.send(.done(), number: number)
+            do throws(StoreError) {
+                try gate.images.reservations.setExceptions(files)
+                outbox.send(.done(), number: number)
+            } catch { outbox.send(.refused(error.errno, error.message), number: number) }
         case .keepPorts:
             let isQueued = gate.admin.add { [gate] in gate.outbox.send(gate.ports.keep(files), number: number) }
             if !isQueued { refuseForNow(number) }

@@ -45,12 +45,31 @@ final class Reservations: Sendable {
         guard isQueued else { throw StoreError(.busy, "too many reservations are pending", errno: EAGAIN) }
     }
 
+    /// Replaces the blobs that are read on demand. `files` has their names and `quota.minFree`, or is empty if there are none.
+    func setExceptions(_ files: [File]) throws(StoreError) {
+        var names: Set<Digest> = []
+        var percent = 0
+        if let list = files.first {
+            names = try StoreFiles.digests(in: list)
+            let text = try attempt("read a percentage") { () throws(SystemError) in
+                try files.dropFirst().first?.contents(limit: 3)
+            }
+            guard let found = Int(String(decoding: text ?? [], as: UTF8.self)), (0...100).contains(found) else {
+                throw StoreError(.limit, "expected a percentage from 0 to 100", errno: EINVAL)
+            }
+            percent = found
+        }
+        for blob in blobs.all.map(\.blob) {
+            blob.minFreePercent.store(names.contains(blob.key.blob) ? percent : 0, ordering: .relaxed)
+        }
+    }
+
     /// Reserves the space of a stored image that chunksnap is about to take without chunkd. If it does not fit, the image
     /// counts as missing, so that chunksnap asks chunkd, which can evict others.
     func require(for image: StoredImage) throws(StoreError) {
         guard areRequired.load(ordering: .relaxed) else { return }
         let lacking = try reserve(image.blobs)
-        if lacking == 0 || lacking == GateProtocol.exceedsDisk && !image.isOCI { return }
+        if lacking == 0 { return }
         throw StoreError(.notFound, "the disk has no room for the rest of image \(image.digest)", errno: ENOENT)
     }
 

@@ -46,6 +46,8 @@ final class Blob: Sendable {
     let missingChunks: Int
     /// Whether this process has promised the space of its absent chunks: see `Reservations`.
     let isPromised = Atomic<Bool>(false)
+    /// The share of the disk that its chunks must leave free unless they have a reservation: see `Reservations`.
+    let minFreePercent = Atomic<Int>(0)
 
     private let index: File
     private let map: File
@@ -207,7 +209,10 @@ final class Blob: Sendable {
     func write(_ chunk: borrowing VerifiedChunk, at number: Int) throws(StoreError) {
         let failures = try beginWrite()
         // A write into reserved space takes nothing from others.
-        if try unallocatedBytes() > 0 { try DiskFloor.check(data, path, for: chunk.bytes.count) }
+        if try unallocatedBytes() > 0 {
+            let percent = isPromised.load(ordering: .relaxed) ? 0 : minFreePercent.load(ordering: .relaxed)
+            try DiskFloor.check(data, path, for: chunk.bytes.count, minFreePercent: percent)
+        }
         do throws(SystemError) {
             try data.writeAll(chunk.bytes, at: boundaries.range(of: number).lowerBound)
         } catch { throw DiskFloor.explain(error, data, path, "write chunk \(number) of blob \(key.blob)") }

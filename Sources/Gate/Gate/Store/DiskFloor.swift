@@ -14,12 +14,19 @@ enum DiskFloor {
     }
 
     /// Throws ENOSPC when writing `count` bytes more would take the file system of `file` below the floor.
-    static func check(_ file: File, _ path: String, for count: Int) throws(StoreError) {
+    /// - Parameter minFreePercent: raises the floor by this share of the file system.
+    static func check(_ file: File, _ path: String, for count: Int, minFreePercent: Int = 0) throws(StoreError) {
         let space = try attempt("check free space at \(path)") { () throws(SystemError) in
             try FileSystemSpace(of: file)
         }
-        guard space.free < bytes(of: space) + UInt64(count) else { return }
-        throw full(path, space, errno: ENOSPC)
+        let needed = bytes(of: space) + UInt64(count)
+        if space.free < needed { throw full(path, space, errno: ENOSPC) }
+        guard space.free < needed + space.total / 100 * UInt64(minFreePercent) else { return }
+        throw StoreError(
+            .diskFull,
+            "\(path) is read on demand, and may not take its file system below quota.minFree (\(minFreePercent)%): "
+                + "\(space.free >> 20) of \(space.total >> 20) MiB are free. Free space there, or use a larger disk",
+            errno: ENOSPC)
     }
 
     /// Describes a write that found no space: which file system is full, and what happens now.

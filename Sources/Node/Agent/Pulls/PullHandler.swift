@@ -102,10 +102,13 @@ final class PullHandler: Sendable {
         _ manifest: ResolvedManifest, name: String, _ request: ContainerPullRequest, _ facts: PullPlan.Facts,
         _ progress: @escaping ControlCall.Progress
     ) async throws -> Stage {
+        // Each name of a native image has its own flight, since it has to be recorded.
+        let nativeKey = "\(name) \(manifest.digest)"
+        let isWanted: @Sendable () -> Bool = { [self] in downloads.running[nativeKey]?.isDeserted != true }
         let work: @Sendable () async throws -> Void = { [images] in
             if facts.isNative {
                 images.containers.log(PullPlan(facts), name, manifest.digest)
-                _ = try await images.opener.open(manifest, name: name, mount: true)
+                _ = try await images.opener.open(manifest, name: name, mount: true, isWanted: isWanted)
                 try await images.space.requireReservation(of: manifest.digest, named: name)
             } else if request.chain != nil {
                 // containerd has snapshots of these layers, so they cannot be left to it.
@@ -116,14 +119,12 @@ final class PullHandler: Sendable {
             if request.chain == nil { await images.beginStartWait(for: manifest) }
         }
         if facts.isNative {
-            // Each name has its own flight, since it has to be recorded.
-            let key = "\(name) \(manifest.digest)"
-            // Its metadata cannot be resumed, so that download goes on for a retry. A mount would download the rest.
-            try await downloads.run(key) { [self] in
+            // Its metadata cannot be resumed, so that download goes on for a retry. A mount would take all its space.
+            try await downloads.run(nativeKey) { [self] in
                 let wasMounted = await images.table.isMounted(manifest.digest)
                 try await work()
-                if !wasMounted, downloads.running[key]?.isDeserted == true {
-                    _ = try await images.evictor.close(manifest.digest)
+                if !wasMounted, !isWanted(), await images.table.isMounted(manifest.digest) {
+                    _ = try await images.evictor.removeIfUnused(manifest.digest)
                 }
             }
             return .full

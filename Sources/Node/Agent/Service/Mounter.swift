@@ -2,12 +2,14 @@ import AgentTelemetry
 import ChunkCore
 import Concurrency
 import ControlAPI
+import Eviction
 import ImageState
 import Images
 import LinuxSystem
 import Logging
 import OCISpec
 import RegistryClient
+import Synchronization
 import Telemetry
 
 /// Mounts images by name for chunkctl and the CSI driver, and reports the results in metrics, events and the log.
@@ -17,6 +19,7 @@ final class Mounter: Sendable {
     private struct PullKey: Hashable {
         let request: VolumeRequest
         let image: Digest
+        let completes: Bool
     }
 
     private typealias Resolved = (manifest: ResolvedManifest, name: String?)
@@ -24,27 +27,38 @@ final class Mounter: Sendable {
     private static let maxUIDLength: Int = 64
 
     private let images: ImageService
+    private let prefetcher: Prefetcher
     private let metrics: AgentMetrics
     private let logger: Logger
     /// The kubelet abandons a call after two minutes, and can wait as long again before it retries.
     private let volumeLookups: SingleFlight<VolumeRequest, Resolved> = SingleFlight(idleTimeout: .seconds(300))
     private let volumePulls: SingleFlight<PullKey, ResolvedManifest> = SingleFlight(idleTimeout: .seconds(300))
+    /// The progress of the complete downloads that mounts wait for.
+    private let completions: Mutex<[Digest: ProgressReport]> = Mutex([:])
 
     init(images: ImageService, metrics: AgentMetrics, logger: Logger) {
         (self.images, self.metrics, self.logger) = (images, metrics, logger)
+        prefetcher = Prefetcher(
+            images: images, fetchQueue: images.dependencies.fetchQueue, registry: images.dependencies.registry,
+            events: metrics.events, stateDirectory: images.space.directory)
     }
 
     func mount(_ request: MountRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         try await reporting(request.reference, isVolume: false) {
             try await images.sync.waitUntilReadyToPull()
             let requester: Requester? = await self.requester(of: request)
-            return try await open(request.reference, progress) {
+            return try await open(request.reference, request.download, progress) {
                 try await images.opener.resolve(toMount: request.reference, for: requester)
-            } prepare: { manifest in
-                guard let pinned = request.pinnedDigest, pinned != manifest.digest else { return manifest }
-                throw ControlError(
-                    .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
-                    hint: "the tag was moved; mount by digest to keep the earlier image")
+            } prepare: { manifest, name in
+                if let pinned = request.pinnedDigest, pinned != manifest.digest {
+                    throw ControlError(
+                        .conflict, "\(request.reference) is \(manifest.digest), expected \(pinned)",
+                        hint: "the tag was moved; mount by digest to keep the earlier image")
+                }
+                guard request.download == .complete else { return manifest }
+                let pulled = try await pull(manifest, as: request.reference)
+                try await complete(pulled, name: name, as: request.reference)
+                return pulled
             }
         }
     }
@@ -53,22 +67,22 @@ final class Mounter: Sendable {
     func mountVolume(_ asked: VolumeRequest, progress: @escaping ControlCall.Progress) async throws -> MountReply {
         // Without the pod, so that replicas share a pull.
         let request = VolumeRequest(reference: asked.reference, credentials: asked.credentials)
+        let completes = asked.download == .complete
         let pod = asked.podUID.map { String($0.prefix(Self.maxUIDLength)) }
         let reply = try await reporting(request.reference, isVolume: true) {
             let requester: Requester = try Requester.pod(request)
             try await images.sync.waitUntilReadyToPull()
-            return try await open(request.reference, progress) {
+            return try await open(request.reference, asked.download, progress) {
                 try await volumeLookups.run(request) { [images] in
                     try await images.opener.resolve(toMount: request.reference, for: requester)
                 }
-            } prepare: { manifest in
+            } prepare: { manifest, name in
                 if let pod { metrics.pulls.begin(pod, manifest.digest, volumeBytes: manifest.document.registryBytes) }
-                return try await volumePulls.run(PullKey(request: request, image: manifest.digest)) { [self] in
-                    let pulled: ResolvedManifest = try await images.downloads.tracking(manifest, as: request.reference)
-                    {
-                        try await images.opener.pull(manifest, progress: $0)
-                    }
-                    return try await images.opener.challenge(pulled)
+                let key = PullKey(request: request, image: manifest.digest, completes: completes)
+                return try await volumePulls.run(key) { [self] in
+                    let proven = try await images.opener.challenge(try await pull(manifest, as: request.reference))
+                    if completes { try await complete(proven, name: name, as: request.reference) }
+                    return proven
                 }
             }
         }
@@ -88,10 +102,49 @@ final class Mounter: Sendable {
         return await images.resolver.lastKnownImage(reference) == nil ? requester : nil
     }
 
-    /// - Parameter prepare: runs between resolving and mounting.
+    /// Downloads the layers and files that cannot be read lazily.
+    private func pull(_ manifest: ResolvedManifest, as reference: String) async throws -> ResolvedManifest {
+        try await images.downloads.tracking(manifest, as: reference) {
+            try await images.opener.pull(manifest, progress: $0)
+        }
+    }
+
+    /// Downloads the rest of a pulled image, into reserved space.
+    private func complete(_ manifest: ResolvedManifest, name: String?, as reference: String) async throws {
+        let image = manifest.digest
+        defer { completions.withLock { $0[image] = nil } }
+        _ = try await prefetcher.fetch(manifest, name: name, requestedAs: reference) { [images] bytes in
+            if bytes > 0 { try await images.space.reserveRest(of: image, named: reference) }
+        } progress: { [self] report in
+            completions.withLock { $0[image] = report }
+        }
+    }
+
+    /// Mounts an image, and leaves it mounted only if it has its space or is to be read on demand.
+    private func mount(
+        _ manifest: ResolvedManifest, name: String?, as reference: String, _ download: DownloadMode?
+    ) async throws -> GateProtocol.ImageInfo {
+        @Sendable func open() async throws -> GateProtocol.ImageInfo {
+            try await images.downloads.tracking(manifest, as: reference) {
+                try await images.opener.open(manifest, name: name, mount: true, progress: $0)
+            }
+        }
+        if download == .onDemand { return try await images.space.readingOnDemand(manifest.digest, open) }
+        let info = try await open()
+        do { try await images.space.requireReservation(of: manifest.digest, named: reference) } catch let error
+            as ControlError where error.code == .noSpace
+        {
+            // In the message, since a pod's owner gets no hint.
+            throw ControlError(
+                .noSpace, error.message + "; to read only part of it, set download to on-demand", hint: error.hint)
+        }
+        return info
+    }
+
+    /// - Parameter prepare: runs between resolving and mounting, with the name that is recorded for the image.
     private func open(
-        _ reference: String, _ progress: @escaping ControlCall.Progress,
-        resolve: () async throws -> Resolved, prepare: (ResolvedManifest) async throws -> ResolvedManifest
+        _ reference: String, _ download: DownloadMode?, _ progress: @escaping ControlCall.Progress,
+        resolve: () async throws -> Resolved, prepare: (ResolvedManifest, String?) async throws -> ResolvedManifest
     ) async throws -> MountReply {
         let start: Monotonic = .now
         let heartbeat: Heartbeat = Heartbeat(for: reference, images, progress)
@@ -99,13 +152,11 @@ final class Mounter: Sendable {
         let digest: Digest = resolved.digest
         let wasMounted: Bool = await images.table.isMounted(digest)
         let current: @Sendable () -> ProgressReport = { [self] in
-            images.downloads.status(of: digest).map(ProgressReport.init) ?? ProgressReport("open")
+            images.downloads.status(of: digest).map(ProgressReport.init) ?? completions.withLock { $0[digest] }
+                ?? ProgressReport("open")
         }
         let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
-            let manifest: ResolvedManifest = try await prepare(resolved)
-            return try await images.downloads.tracking(manifest, as: reference) {
-                try await images.opener.open(manifest, name: name, mount: true, progress: $0)
-            }
+            try await mount(try await prepare(resolved, name), name: name, as: reference, download)
         }
         var reply: MountReply = MountReply(
             reference: reference, manifestDigest: digest, mountPath: info.path, bootstrapBytes: info.bootstrapSize,

@@ -47,14 +47,16 @@ package struct ImageOpener {
     private static let maxAttempts: Int = 4
 
     /// Pulls an image and makes the gate open it, and mount it if `mount` is true.
+    /// - Parameter isWanted: if it is false once the parts of a new native image have arrived, that is not mounted.
     package func open(
-        _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in }
+        _ manifest: ResolvedManifest, name: String?, mount: Bool, progress: @escaping PullProgress = { _, _ in },
+        isWanted: @escaping @Sendable () -> Bool = { true }
     ) async throws -> GateProtocol.ImageInfo {
         let admission: ImageAccess.Admission = try await access.admit(manifest)
         if case .chunkd = manifest.content, table.states[manifest.digest] == nil {
             return try await nativeTurns.run("\(manifest.request.reference.name)@\(manifest.digest)") { @Sendable in
                 try await locks.holding(manifest.digest) {
-                    try await openNative(manifest, admission, name: name, mount: mount)
+                    try await openNative(manifest, admission, name: name, mount: mount, isWanted)
                 }
             }
         }
@@ -71,7 +73,8 @@ package struct ImageOpener {
 
     /// Gets the parts without the image's lock, so that a slow repository does not delay a pull from another one.
     private func openNative(
-        _ requested: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool
+        _ requested: ResolvedManifest, _ admission: ImageAccess.Admission, name: String?, mount: Bool,
+        _ isWanted: @Sendable () -> Bool
     ) async throws -> GateProtocol.ImageInfo {
         var isNew: Bool { table.states[requested.digest] == nil }
         let manifest: ResolvedManifest = await peers.deciding(try await pull(await recorder.withOrigins(requested)))
@@ -86,7 +89,12 @@ package struct ImageOpener {
                 _ = try await kind.blobs(isNew: true)
                 fetched = Fetched(documents: try await documents, lookup: lookup)
             }
-            return try await authorizeAndOpen(manifest, admission, name: name, mount: mount, fetched: fetched) {
+            let mounts = mount && isWanted()
+            if !mounts, let documents = fetched?.documents {
+                lookup?.cancel()
+                fetched = Fetched(documents: documents, lookup: nil)
+            }
+            return try await authorizeAndOpen(manifest, admission, name: name, mount: mounts, fetched: fetched) {
                 try await pull($0)
             }
         } catch {

@@ -12,6 +12,7 @@ struct VolumeAgent: Sendable {
         let reference: String
         let credentials: VolumeSource.Credentials?
         var podUID: String?
+        var download: String?
     }
 
     private struct Image: Codable { let manifestDigest: Digest }
@@ -72,7 +73,8 @@ struct VolumeAgent: Sendable {
     /// failure with its progress: the kubelet turns that into an event and calls again, and chunkd continues meanwhile.
     func open(_ source: VolumeSource) async -> Result<Digest, RPCError> {
         let request = Request(
-            reference: source.reference.description, credentials: source.credentials, podUID: source.podUID)
+            reference: source.reference.description, credentials: source.credentials, podUID: source.podUID,
+            download: source.download)
         let received: Monitor<[UInt8]> = Monitor([])
         do {
             let response: ControlSocket.Response = try await socket.post(

@@ -21,7 +21,10 @@ package struct VolumeSource: Sendable {
     package static let maxSecretBytes: Int = 24 << 10
     /// The kubelet adds the pod's name and similar attributes under this prefix.
     static let kubeletPrefix: String = "csi.storage.k8s.io/"
-    private static let keys: [String] = ["reference", "include", "exclude", "layout"] + bucketKeys.keys.sorted()
+    private static let keys: [String] =
+        ["reference", "include", "exclude", "layout", "download"] + bucketKeys.keys.sorted()
+    /// The values of the agent's `DownloadMode`.
+    private static let downloadModes: [String] = ["background", "on-demand", "complete"]
     /// The attributes that only a bucket has, and the variables for which they stand.
     private static let bucketKeys: [String: BucketProfile.Field] = [
         "endpoint": .endpoint, "region": .region, "roleArn": .role,
@@ -33,11 +36,18 @@ package struct VolumeSource: Sendable {
     /// Nil for anonymous access.
     package let credentials: Credentials?
     let podUID: String?
+    package let download: String?
 
     package init(attributes: [String: String], secret: [String: String]) throws(RPCError) {
         let reference: Reference = try Self.reference(in: attributes)
         self.reference = reference
         podUID = attributes[Self.kubeletPrefix + "pod.uid"]
+        download = attributes["download"]
+        if let mode = attributes["download"], !Self.downloadModes.contains(mode) {
+            let known = Self.downloadModes.joined(separator: ", ")
+            throw RPCError(
+                .invalidArgument, "volumeAttributes: download: expected \(known), found \(OCISpecError.quote(mode))")
+        }
         if reference.originKind == .bucket {
             let profile: BucketProfile = try Self.profile(attributes, secret)
             credentials = profile.isEmpty ? nil : Credentials(s3: profile.variables)

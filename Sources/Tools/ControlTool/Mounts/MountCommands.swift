@@ -53,6 +53,12 @@ struct MountCommand: AsyncParsableCommand {
     )
     var wait: String?
 
+    @Option(
+        help: ArgumentHelp(
+            "When to download the data: in the background, into reserved space; only as it is read; or all of it first.",
+            valueName: "mode"))
+    var download: DownloadMode = .background
+
     @OptionGroup var selection: SelectionOptions
     @OptionGroup var common: CommonOptions
 
@@ -137,7 +143,8 @@ struct MountCommand: AsyncParsableCommand {
         let image: String =
             followsTag ? reference : reply.pinnedReference ?? "\(named.pinned(to: reply.manifestDigest))"
         // A model that has to be downloaded again can take longer than systemd's default of 90 s.
-        let timeout: [String] = reply.pinnedReference == nil ? [] : ["x-systemd.mount-timeout=infinity"]
+        let isQuick = reply.pinnedReference == nil && download != .complete
+        let timeout: [String] = isQuick ? [] : ["x-systemd.mount-timeout=infinity"]
         try await PersistentMounts.add(image, at: target, options: persistentOptions() + timeout)
     }
 
@@ -147,12 +154,13 @@ struct MountCommand: AsyncParsableCommand {
         return "\(named.pinned(to: digest))"
     }
 
-    /// Mount options for the next start: `rootfs`, and what leads to the same chunkd and the same Hub.
+    /// Mount options for the next start: `rootfs`, `download`, and what leads to the same chunkd and the same Hub.
     private func persistentOptions() -> [String] {
         let paths = [("config", common.connection.config), ("socket", common.connection.socket)]
         let hub: [String] = hubEndpoint.map { ["hub-endpoint=\($0)"] } ?? []
-        return (rootfs ? ["rootfs"] : [])
-            + paths.compactMap { name, path in path.map { "\(name)=\(Directory.resolved($0))" } } + hub
+        let mode: [String] = download == .background ? [] : ["download=\(download.rawValue)"]
+        let flags: [String] = (rootfs ? ["rootfs"] : []) + mode
+        return flags + paths.compactMap { name, path in path.map { "\(name)=\(Directory.resolved($0))" } } + hub
     }
 
     /// The caller's HF_ENDPOINT, if it applies.
@@ -171,7 +179,9 @@ struct MountCommand: AsyncParsableCommand {
             do {
                 var reply: MountReply = try await ModelRequests.explaining(reference, client) {
                     try await ModelRequests.withBucketAccess(for: reference) { s3 in
-                        try await client.mount(MountRequest(reference: wanted, hub: hub, s3: s3)) { progress.show($0) }
+                        var request = MountRequest(reference: wanted, hub: hub, s3: s3)
+                        request.download = download == .background ? nil : download
+                        return try await client.mount(request) { progress.show($0) }
                     }
                 }
                 reply.seconds += waited / .seconds(1)
@@ -264,6 +274,8 @@ extension MountCommand {
         return isListed
     }
 }
+
+extension DownloadMode: ExpressibleByArgument {}
 
 extension Digest: ExpressibleByArgument {
     /// Parses the value of `--digest`.
