@@ -119,6 +119,11 @@ def lower_directories(found: Any) -> list[str]:
     return lowers[0].split(":") if lowers else [found.source]
 
 
+def layer_directories(found: Any) -> list[str]:
+    """The lower directories without chunkd's empty file systems."""
+    return [path for path in lower_directories(found) if not os.path.dirname(path).endswith("/gate/empty")]
+
+
 @dataclass(frozen=True)
 class Container:
     name: str

@@ -41,10 +41,13 @@ package protocol SnapshotHost: PullHost {
     /// Migrates the directories of a stack whose layers are mounted. Without `mayWait` it takes a few seconds at most.
     /// - Returns: whether its overlay still needs `metacopy`.
     func migrate(_ stack: GateProtocol.Stack, mayWait: Bool) async throws(SnapshotError) -> Bool
+    /// The empty file systems for an overlay of these mounted layers, or without any, of a native image.
+    func padding(below ids: [UInt64]) async throws(SnapshotError) -> OverlayPadding
     /// The lower directories of a snapshot, in a form that containerd can give the owners of a user namespace.
+    /// `empty` replaces the directory of its padding; nil if it cannot have any.
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
-    ) async throws(SnapshotError) -> [String]
+    ) async throws(SnapshotError) -> (lowers: [String], empty: String?)
 
     // MARK: Native images
 
@@ -60,6 +63,16 @@ package protocol SnapshotHost: PullHost {
     func usage(of image: SnapshotRecord.Image) async throws(SnapshotError) -> SnapshotRecord.Usage
     /// Releases an image that no snapshot shows any more. It is removed, unless it has other users or chunkd keeps it.
     func release(_ image: SnapshotRecord.Image) async throws(SnapshotError)
+}
+
+/// Empty file systems, which keep the inode numbers of the layers above them below 2^63 (docs/internals/kernel.md, law 33).
+package struct OverlayPadding: Equatable, Sendable {
+    /// It has them under the names 0, 1 and so on.
+    package var directory: String
+    /// The fewest that do.
+    package var needed: Int
+    /// A number that does too, and is the same for most stacks.
+    package var uniform: Int
 }
 
 /// The directories of a snapshot, as they were found or made.

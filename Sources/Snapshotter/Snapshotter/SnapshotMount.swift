@@ -6,6 +6,24 @@ package struct SnapshotMount: Equatable, Sendable {
     package var source: String
     package var options: [String]
 
+    /// overlayfs's limit of lower directories, without the two that BuildKit's mounts may add.
+    private static let maxLowers: Int = 498
+    /// Bytes of all options together.
+    private static let maxOptionsSize: Int = 4096
+
+    /// The lower directories of a snapshot, followed by `count` empty file systems in `empty`. Those are left out if
+    /// the overlay could not be mounted with them.
+    static func pad(_ lowers: [String], with count: Int, in empty: String, for directory: String) -> [String] {
+        let all = lowers + (0..<count).map { "\(empty)/\($0)" }
+        // containerd makes long paths relative to their common parent.
+        let common = all.reduce(Array((empty + "/").utf8)) { zip($0, $1.utf8).prefix { $0 == $1 }.map(\.0) }
+        let parent = (common.lastIndex(of: UInt8(ascii: "/")) ?? -1) + 1
+        // BuildKit's mounts have the most other options: five paths like the snapshot's.
+        let others = 5 * directory.utf8.count + 100
+        let size = all.reduce(others) { $0 + $1.utf8.count - parent + 1 }
+        return all.count <= maxLowers && size < maxOptionsSize ? all : lowers
+    }
+
     /// The mount of a snapshot on top of its ancestors.
     /// - Parameters:
     ///   - directory: the snapshot's own. It is not used for a view that shows only the ancestors.

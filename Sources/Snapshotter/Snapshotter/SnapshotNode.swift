@@ -122,13 +122,25 @@ struct SnapshotNode: SnapshotHost {
         return value == 1
     }
 
+    func padding(below ids: [UInt64]) async throws(SnapshotError) -> OverlayPadding {
+        // ENOENT is not `notFound`, which to containerd would mean that the snapshot does not exist.
+        let answer = try await gate.ask(.mountLayers(ids), within: Self.slowCall)
+        guard case .reply(let errno, _, let message) = answer else { throw Self.unexpected }
+        guard errno == 0 else { throw SnapshotError(.unavailable, "chunkgate: \(message)") }
+        let counts = message.split(separator: " ").compactMap { UInt16($0) }.map { Int($0) }
+        return OverlayPadding(
+            directory: "\(stateDirectory)/gate/empty", needed: counts.first ?? 0, uniform: counts.last ?? 0)
+    }
+
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
-    ) async throws(SnapshotError) -> [String] {
-        try await ask(
+    ) async throws(SnapshotError) -> (lowers: [String], empty: String?) {
+        let answer = try await ask(
             .mapLayers(id: id, lowers: stack.lowers, namespace: namespace, image: stack.image), within: Self.slowCall)
+        guard case .reply(_, let hasEmpty, _) = answer else { throw Self.unexpected }
         let names: [String] = stack.lowers.map { "\($0)/fs" } + (stack.image.map { ["\($0.hex)/mnt"] } ?? [])
-        return names.map { "\(directory(of: id))/l/\($0)" }
+        let parent = directory(of: id) + "/l/"
+        return (names.map { parent + $0 }, hasEmpty == 1 ? parent + "empty/all" : nil)
     }
 
     // MARK: - Native images

@@ -57,14 +57,19 @@ extension SnapshotService {
                 options.append("metacopy=on")
             }
         }
+        // A view of one directory is a bind mount.
+        if isAboveMounts, hasUpper || isForBuildKit || lowers.count > 1 {
+            let padding = try await host.padding(below: stack.layers.map(\.id))
+            var empty: String? = padding.directory
+            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it.
+            if let namespace { (lowers, empty) = try await host.map(below, for: record.id, in: namespace) }
+            if let empty {
+                let count = isForBuildKit ? padding.uniform : padding.needed
+                lowers = SnapshotMount.pad(lowers, with: count, in: empty, for: host.directory(of: record.id))
+            }
+        }
         if isForBuildKit {
             return [.forBuildKit(lowers: lowers, above: host.viewsDirectory + "/empty", options: options)]
-        }
-        if let namespace, isAboveMounts {
-            // containerd 2.0 to 2.2 maps the parent of the lower directories, without the mounts below it. It takes a
-            // mount point itself for the parent of "mount point/.".
-            lowers =
-                stack.records.isEmpty ? [lowers[0] + "/."] : try await host.map(below, for: record.id, in: namespace)
         }
         return [
             SnapshotMount.of(

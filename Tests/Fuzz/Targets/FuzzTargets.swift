@@ -160,7 +160,11 @@ private func repairCRC(_ file: inout [UInt8], chunkCount: Int) {
         let uuid = [UInt8](repeating: 7, count: 16)
         // Overlapping metadata is refused.
         guard let spread = image.withUnsafeBytes({ try? SpreadImage.write($0, form: form, uuid: uuid) }) else { return }
-        require(spread.count % Limits.blockSize == 0 && spread.count <= 2 * image.count + 128 << 10, "a spread size")
+        let written = spread.parts.reduce(0) { $0 + $1.bytes.count }
+        require(spread.size % Limits.blockSize == 0 && written <= 2 * image.count + 400 << 10, "a spread size")
+        let ends = spread.parts.map { $0.offset + $0.bytes.count }
+        require(
+            zip(ends, spread.parts.dropFirst().map(\.offset) + [spread.size]).allSatisfy { $0 <= $1 }, "parts overlap")
     }
 }
 

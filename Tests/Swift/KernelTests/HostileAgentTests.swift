@@ -134,7 +134,8 @@ struct HostileAgentTests {
         // The true ones, and no others, make it a layer that is there.
         let here = try victim.agent.open(wanted, mount: false)
         let container = try await victim.prepare("d", parent: try await victim.pull(wanted))
-        #expect(container.options.last == "lowerdir=\(here.path)" && here.path != planted.path)
+        #expect(container.options.last == "lowerdir=\(here.path):\(victim.gate.state)/gate/empty/0")
+        #expect(here.path != planted.path)
         #expect(paths(container).allSatisfy { $0.hasPrefix(victim.gate.state + "/gate/") })
     }
 

@@ -58,6 +58,7 @@ struct InodeNumberTests {
         #expect(try Set(find(root, "%D")).count == 1)
         let numbers = try find(root, "%i").compactMap { UInt64($0).map(Double.init) }
         #expect(numbers.count == 12 && Set(numbers).count == 10, "\(numbers)")
+        #expect(numbers.allSatisfy { $0 < 0x1p63 }, "\(numbers)")
         #expect(try Directory.owner(scratch.appending("outside")) == (0, 0))
         #expect(node.agent.accesses().isEmpty, "a file was read")
         let reader = try ProcessFixture(
@@ -93,13 +94,13 @@ struct InodeNumberTests {
 
     @Test func aDamagedSpreadFileIsWrittenAgain() async throws {
         let path = directory + "/spread.erofs"
-        let right = try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20)
+        let right = try File(path: path, flags: O_RDONLY).contents(limit: 8 << 20)
         try Mount.unmount(directory + "/mnt")
-        try File(path: path, flags: O_WRONLY).writeAll([0xFF], at: 8200)
+        try File(path: path, flags: O_WRONLY).writeAll([0xFF], at: 1100)
         let root = try mount(try await node.prepare("container", parent: layer))
         defer { try? Mount.unmount(root) }
         #expect(Directory.exists(root + "/d/e/two"))
-        #expect(try File(path: path, flags: O_RDONLY).contents(limit: 1 << 20) == right)
+        #expect(try File(path: path, flags: O_RDONLY).contents(limit: 8 << 20) == right)
     }
 
     @Test func aVolumeKeepsItsNumbersWhenAContainerNeedsOthers() async throws {

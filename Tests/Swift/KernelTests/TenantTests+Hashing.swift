@@ -105,7 +105,8 @@ extension TenantTests {
             .init(id: 2, chain: Self.large.layer, manifest: Self.large.digest, isRestored: true, below: [1]))
         for request in [lower, upper] { try #require(try node.snapshotter.ask(request) == Self.done) }
         #expect(node.text("views/images/\(Self.large.digest.hex)/fs/large") == "large")
-        #expect(try node.snapshotter.ask(.mountLayers([2, 1])) == Self.done)
+        let mounted = try node.snapshotter.ask(.mountLayers([2, 1]))
+        guard case .reply(errno: 0, value: 0, _) = mounted else { throw FixtureError("not mounted: \(mounted)") }
         #expect(node.text("lower/1/fs/large") == "large" && node.text("lower/2/fs/large") == "large")
     }
 

@@ -50,6 +50,37 @@ struct OverlayOptionTests {
         }
     }
 
+    @Test("overlays end with the empty file systems, and BuildKit's views with a number that their parents have too")
+    func padding() async throws {
+        rig.host.state.withLock { ($0.padding.needed, $0.padding.uniform) = (2, 3) }
+        let base = try #require(try await rig.service.stat(top).parent)
+        let mapping = Dictionary(
+            uniqueKeysWithValues: ["uid", "gid"].map { ("containerd.io/snapshot/\($0)mapping", "0:200000:65536") })
+        var found = try await rig.service.prepare("c", parent: top, labels: [:])
+        found += try await rig.service.prepare("u", parent: top, labels: mapping)
+        found += try await rig.service.view("v", parent: top, labels: [:])
+        found += try await rig.service.view("moby/9/b-view", parent: base, labels: [:])
+        found += try await rig.service.view("bound", parent: base, labels: [:])
+        rig.host.state.withLock { $0.mapsPadding = false }
+        found += try await rig.service.mounts("u")
+        #expect(
+            found.map(\.options.last) == [
+                "lowerdir=/l/2:/l/1:/e/0:/e/1", "lowerdir=/m/4/2:/m/4/1:/m/4/e/0:/m/4/e/1",
+                "lowerdir=/l/2:/l/1:/e/0:/e/1", "lowerdir=/l/1:/e/0:/e/1:/e/2:/v/empty,\(forBuildKit)", "rbind",
+                "lowerdir=/m/4/2:/m/4/1",
+            ])
+    }
+
+    @Test(
+        "up to 200 layers have room for their empty file systems, and a deeper stack is mounted without",
+        arguments: [(128, 128, 256), (200, 56, 256), (255, 1, 255), (256, 256, 256)])
+    func deepStacks(layers: Int, needed: Int, expected: Int) {
+        let store = "/var/lib/chunkd/gate"
+        let lowers = (0..<layers).map { "\(store)/lower/\(900_000 + $0)/fs" }
+        let all = SnapshotMount.pad(lowers, with: needed, in: store + "/empty", for: store + "/snapshots/999999")
+        #expect(all.count == expected && all.starts(with: lowers))
+    }
+
     @Test("only existing directories are migrated, and only calls for which containerd holds no lock wait for that")
     func migrations() async throws {
         _ = try await rig.service.prepare("c", parent: try await commit(), labels: [:])

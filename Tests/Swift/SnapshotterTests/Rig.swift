@@ -31,6 +31,8 @@ final class ScriptedHost: SnapshotHost {
         var refetched: [Digest] = []
         var addFailure: SnapshotError?
         var needsMetacopy = false
+        var padding = OverlayPadding(directory: "/e", needed: 0, uniform: 0)
+        var mapsPadding = true
         /// The snapshots of each request for a migration, and whether it may wait.
         var migrations: [(ids: [UInt64], mayWait: Bool)] = []
         var lastMounted: [UInt64] = []
@@ -133,10 +135,12 @@ final class ScriptedHost: SnapshotHost {
             return state.needsMetacopy
         }
     }
+    func padding(below ids: [UInt64]) async throws(SnapshotError) -> OverlayPadding { state.withLock { $0.padding } }
     func map(
         _ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace
-    ) async throws(SnapshotError) -> [String] {
-        stack.lowers.map { "/m/\(id)/\($0)" } + (stack.image == nil ? [] : ["/m/\(id)/i"])
+    ) async throws(SnapshotError) -> (lowers: [String], empty: String?) {
+        let lowers = stack.lowers.map { "/m/\(id)/\($0)" } + (stack.image == nil ? [] : ["/m/\(id)/i"])
+        return (lowers, state.withLock { $0.mapsPadding } ? "/m/\(id)/e" : nil)
     }
     func mount(_ image: SnapshotRecord.Image) async throws(SnapshotError) -> String {
         try attempt { state in

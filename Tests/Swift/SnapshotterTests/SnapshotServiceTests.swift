@@ -437,7 +437,7 @@ struct UserNamespaceSnapshotTests {
                     options: [
                         "index=off", "xino=on", "uidmap=0:200000:65536", "gidmap=0:300000:65536",
                         "workdir=/s/4/work",
-                        "upperdir=/s/4/fs", "lowerdir=/i/0a0a/.",
+                        "upperdir=/s/4/fs", "lowerdir=/m/4/i",
                     ])
             ])
         #expect(rig.host.state.withLock { $0.roots } == [4: 200_000])
@@ -461,7 +461,7 @@ struct UserNamespaceSnapshotTests {
         try await rig.service.commit("x", as: "X", parent: "", labels: [:])
         let wanted = labels("0:200000:65536", "0:200000:65536")
         let whole = try await rig.service.prepare("whole", parent: top, labels: wanted)
-        #expect(whole.first?.options.last == "lowerdir=/i/0a0a/.")
+        #expect(whole.first?.options.last == "lowerdir=/m/5/i")
         let mounts = try await rig.service.prepare("c", parent: "X", labels: wanted)
         #expect(mounts.first?.options.last == "lowerdir=/m/6/4:/m/6/i")
     }

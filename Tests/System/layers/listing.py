@@ -12,7 +12,7 @@ UNPACKED = (1 << 30) * 10**9
 
 def listing(root):
     """The attributes and content of each path."""
-    found, names, doubles, device = {}, {}, {}, os.stat(root).st_dev
+    found, names, doubles, halves, device = {}, {}, {}, {}, os.stat(root).st_dev
 
     def visit(path, listed_inode=None):
         full = os.path.join(root, path)
@@ -26,6 +26,8 @@ def listing(root):
             "mode": stat.filemode(status.st_mode), "owner": (status.st_uid, status.st_gid), "mtime": status.st_mtime_ns,
             "is on the root's device": status.st_dev == device,
             "inode is distinct as a double": doubles.setdefault(float(status.st_ino), status.st_ino) == status.st_ino,
+            "inode is distinct in 32 bits": halves.setdefault(status.st_ino % 2**32, status.st_ino) == status.st_ino,
+            "inode is below 2^63": status.st_ino < 2**63,
             "inode is as listed": listed_inode in (None, status.st_ino),
             "xattrs": {name: os.getxattr(full, name, follow_symlinks=False).hex() for name in os.listxattr(full, follow_symlinks=False)}}
         if stat.S_ISDIR(status.st_mode):

@@ -55,7 +55,7 @@ class Scene:
 
 def served(found):
     """For each layer of a snapshot's mount, lowest first, whether chunkd serves it."""
-    return ["/gate/lower/" in path for path in reversed(cri.lower_directories(found))]
+    return ["/gate/lower/" in path for path in reversed(cri.layer_directories(found))]
 
 
 def user_namespaces():

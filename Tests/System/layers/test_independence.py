@@ -30,7 +30,7 @@ def test_base_of_a_retired_image(scene, host):
 def layer_directories(host, image):
     """chunkgate's directory for each layer, lowest first."""
     with host.containerd.snapshot(image.chains[-1]) as found:
-        return [Path(path).resolve().parent.parent for path in reversed(cri.lower_directories(found))]
+        return [Path(path).resolve().parent.parent for path in reversed(cri.layer_directories(found))]
 
 
 def test_unmounted_layer(scene, host):

@@ -1,4 +1,4 @@
-"""Snapshots that release 0.5.0 mounted with `metacopy=on` keep every byte. test_upgrade.py does this with its programs."""
+"""Snapshots that release 0.5.0 mounted with `metacopy=on` keep every byte."""
 
 import contextlib
 import os
@@ -18,7 +18,8 @@ REDIRECT_MAX = Path("/sys/module/overlay/parameters/redirect_max")
 
 
 def content(root):
-    return {path: entry | {"inode is as listed": None} for path, entry in listing(root).items()}
+    """Without the properties of inode numbers that earlier releases lack."""
+    return {path: entry | dict.fromkeys(["inode is as listed", "inode is distinct in 32 bits", "inode is below 2^63"]) for path, entry in listing(root).items()}
 
 
 def mount_of(host, key):

@@ -146,13 +146,14 @@ def test_copy_of_the_upper_directory(scene, host):
 
 @pytest.mark.healthy
 def test_scanner_with_its_own_options(scene, host):
-    """It mounts the lower directories of a container or a view, and expects one for each layer."""
+    """It mounts the lower directories of a container or a view, which are one for each layer and then empty ones."""
     image = pull(scene, host)
     with scene.baseline.files(image.chains[-1]) as root:
         expected = {name: (root / name).read_bytes() for name in NAMES}
     for method in ("Prepare", "View"):
         with host.containerd.snapshot(image.chains[-1], method=method) as found:
-            assert len(cri.lower_directories(found)) == len(image.layers)
+            assert len(cri.layer_directories(found)) == len(image.layers)
+            assert not any(os.listdir(path) for path in cri.lower_directories(found)[len(image.layers):])
             assert {option.partition("=")[0] for option in found.options} - {"index", "xino", "lowerdir"} == (
                 {"upperdir", "workdir"} if method == "Prepare" else set())
             found.options[:] = [found.options[-1]]

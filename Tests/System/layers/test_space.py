@@ -40,7 +40,9 @@ def test_mount_table(scene, host):
     for image in images:
         host.containerd.pull(image)
     limit = IDLE_MOUNTS + len(running.layers)
-    rig.until(TIMEOUT, "idle layers are unmounted", lambda: sum(not point.endswith("/views/layers") for point in host.mounts()) <= limit)
+    rig.until(TIMEOUT, "idle layers are unmounted", lambda: sum(point.endswith("/mnt") for point in host.mounts()) <= limit)
+    # The empty file systems for 50 layers, and the root of the engine `tree`.
+    assert sum(not point.endswith("/mnt") for point in host.mounts()) <= 32 + 1
     scene.check_files(container.root, running.layers)
     scene.check_start(host, images[0])
 

@@ -71,7 +71,8 @@ TOOLS = {
             fs.cpSync("/app/js", "/app/c", {recursive: true})'; sums /app/c""",
     "pip": """
         cd /app/py; pip wheel -q --no-index --no-build-isolation -w /tmp .; sha256sum /tmp/*.whl
-        pip install -q --no-index --no-compile --target /opt/site /tmp/*.whl; sums /opt/site/sample""",
+        pip install -q --no-index --no-compile --target /opt/site /tmp/*.whl; sums /opt/site/sample
+        python3 -c 'import os, sqlite3; sqlite3.connect(":memory:").execute("select ?", [os.stat("/usr/bin/tar").st_ino])'""",
     "git": """
         cd /repository; git status --short; git fsck --strict; git clone -q . /tmp/clone; sums /tmp/clone/js
         chmod +x c/h1.h; git mv js/m1.js c; echo 1 >>py/setup.py; git add -A; git status --short; git write-tree
@@ -148,13 +149,12 @@ def test_tool(baseline, host, image, tool):
 
 
 def test_signed_numbers(baseline, host, image):
-    """`large-numbers` in ../histories/README.md: the program gets an error, and never another number."""
     script = """python3 -c 'import os, sqlite3, sys; number = os.stat(sys.argv[1]).st_ino
 print(sqlite3.connect(":memory:").execute("select ?", [number]).fetchone() == (number,))' """
     assert output(baseline, image, script + "/usr/bin/tar", False) == ["True"]
     assert output(host.containerd, image, "touch /new; " + script + "/new", False) == ["True"]
-    with pytest.raises(rig.Failed, match="OverflowError"):
-        output(host.containerd, image, script + "/usr/bin/tar", False)
+    for has_user_namespace in user_namespaces():
+        assert output(host.containerd, image, script + "/usr/bin/tar", has_user_namespace) == ["True"]
 
 
 def trivy(containerd, *target):

@@ -14,8 +14,9 @@ from rig.cri import TIMEOUT
 
 from .listing import listing
 from .scene import MEBIBYTE, served, user_namespaces
+from .test_inode_numbers import check_numbers, linked_layer
 from .test_migration import check, content, mount_of
-from .test_overlays import change, pull, require_same
+from .test_overlays import change, numbers, pull, require_same
 
 PROGRAMS = Path(rig.WORK, "programs")
 
@@ -123,6 +124,31 @@ def test_changed_files(scene, host, baseline):
         host.containerd.end(container)
     host.containerd.remove_pods()
     rig.until(60, "all skeletons are removed", lambda: not list(host.state.glob("gate/lower/*s")))
+    check_nothing_is_left(host)
+
+
+def test_inode_numbers(scene, host):
+    """A running container keeps its numbers. New ones get the current numbers, also on a layer that is added later."""
+    used, idle = (scene.image(linked_layer(scene, "a"), linked_layer(scene, "b"), scene.base()) for _ in range(2))
+    for image in (used, idle):
+        host.containerd.pull(image)
+    running = host.containerd.run(used)
+    before, sent = numbers(running.root / "srv"), scene.sent(*used.layers, *idle.layers)
+    switch(host, rig.PROGRAMS)
+    later = scene.image(*idle.layers, linked_layer(scene, "c"))
+    host.containerd.pull(later)
+    # With the engine `tree`, a layer keeps its numbers while it is in use.
+    is_tree = any(point.endswith("/views/layers") for point in host.mounts())
+    for image in [later, idle] + [used] * (not is_tree):
+        with host.containerd.container(image) as container:
+            check_numbers(container.root)
+    with host.containerd.container(used) as container:
+        assert content(container.root / "srv") == content(running.root / "srv")
+    host.replace_worker()
+    Path("/proc/sys/vm/drop_caches").write_text("2")
+    assert numbers(running.root / "srv") == before
+    assert scene.sent(*used.layers, *idle.layers) == sent, "layers were downloaded again"
+    host.await_agent()
     check_nothing_is_left(host)
 
 

@@ -1,11 +1,10 @@
 import ChunkCore
 
-/// Makes an EROFS image with the files of a bootstrap, whose inode numbers are 2,048 apart. Pure.
+/// Makes an EROFS image with the files of a bootstrap and the inode numbers of `InodeNumbers`. Pure.
 ///
-/// overlayfs puts the number of a layer into the top bits of its inode numbers, where doubles are 2,048 apart
-/// (docs/internals/kernel.md, law 33). EROFS takes an inode's number from its position, in units of 32 bytes, so each
-/// inode needs a window of 64 KiB. The windows are the chunks of a file, and each begins at the block that holds its
-/// inode. They overlap on the disk, and cost only their entries in the chunk table.
+/// EROFS takes an inode's number from its position, in units of 32 bytes, so each inode needs a window of 64 KiB. The
+/// windows are the chunks of a file, and each begins up to 15 blocks before the one that holds its inode. They overlap on
+/// the disk, and cost only their entries in the chunk table. The entries for the layers below are a hole in the result.
 ///
 /// The result has a new superblock and device table, then a copy of the bootstrap in which directories have the new
 /// numbers. Its devices are those of the bootstrap, and then the bootstrap itself, from which it reads nothing.
@@ -18,16 +17,24 @@ package struct SpreadImage {
         case nested
     }
 
-    /// The distance between two inode numbers.
-    package static let spacing: UInt64 = 2048
+    /// Bytes of the file to mount.
+    package typealias Part = (offset: Int, bytes: [UInt8])
+
+    /// The file to mount, which has holes between its parts.
+    package struct Contents: Sendable {
+        package var parts: [Part] = []
+        package var size: Int = 0
+        package let numbers: InodeNumbers
+    }
+
     /// The name of the outer image's file.
     package static let fileName: String = "spread.erofs"
-    /// Before Linux 6.13, a file handle of EROFS has 32 bits. overlayfs finds a copied file's number by its handle.
-    package static let maxNestedWindows: Int = (1 << 32) / Int(spacing)
+    /// What is added to the numbers, so that they are above those of most disks. The kernel adds it for a metabox.
+    package static let firstNumber: UInt64 = 1 << 31
 
     private static let blockSize: Int = Limits.blockSize
-    private static let windowSize: Int = Int(spacing * Inode.slotSize)
-    private static let windowBlocks: Int = windowSize / blockSize
+    private static let windowBlocks: Int = InodeNumbers.windowBlocks
+    private static let windowSize: Int = windowBlocks * blockSize
     private static let windowBits: UInt32 = UInt32(windowBlocks.trailingZeroBitCount)
     private static let metaboxFeature: UInt32 = 0x100
     private static let metaboxBit: UInt64 = 1 << 63
@@ -39,45 +46,76 @@ package struct SpreadImage {
     /// Blocks before the copy of the bootstrap.
     private let base: Int
     private var image: [UInt8]
-    /// The block at which each window begins. The first has no inode, since readdir(3) skips number 0.
-    private var windows: [UInt32] = [0]
-    /// By the bootstrap's inode number: its window, or 0.
-    private var windowOfInode: [UInt32]
+    /// What is added to `numbers`.
+    private let origin: UInt64
+    private var numbers: InodeNumbers
+    /// The number of the first of `windows`.
+    private let firstWindow: Int
+    /// The block at which each window begins; 0 for one without an inode.
+    private var windows: [UInt32] = []
+    /// The same for windows 1 and following, which show the root of a nested image. readdir(3) skips number 0.
+    private var rootWindows: [UInt32] = []
     private var claims: Claims
     private var sharedAttributes: Set<UInt32> = []
 
     /// - Parameters:
     ///   - bootstrap: one that has passed `BootstrapValidator`.
+    ///   - form: nil if only the numbers are needed.
+    ///   - mustFit: refuses a layer whose numbers cannot follow `start`. Otherwise it gets packed ones.
     ///   - uuid: 16 bytes. overlayfs stores inode numbers with it, so it must differ from that of any other numbering.
     package static func write(
-        _ bootstrap: UnsafeRawBufferPointer, form: Form, uuid: [UInt8]
-    ) throws(ErofsError) -> [UInt8] {
-        var spread = try SpreadImage(bootstrap, form: form)
-        try spread.renumber()
+        _ bootstrap: UnsafeRawBufferPointer, form: Form?, after start: InodeNumbers.Position = .lowest,
+        mustFit: Bool = false, uuid: [UInt8]
+    ) throws(ErofsError) -> Contents {
+        guard let form else { return Contents(numbers: try numbers(of: bootstrap, after: start)) }
+        var spread = try SpreadImage(bootstrap, form, after: start, origin: form == .metabox ? metaboxBit : firstNumber)
+        // Without the origin, the numbers keep their low 31 bits.
+        if !spread.fits { spread = try SpreadImage(bootstrap, form, after: start, origin: 0) }
+        if !spread.fits, !mustFit { spread = try SpreadImage(bootstrap, form, after: start, origin: 0, isPacked: true) }
+        guard spread.fits else {
+            throw ErofsError(
+                .limitExceeded, "tree",
+                "too many files for inode numbers of 32 bits: they need Linux 6.17 and another engine than loop")
+        }
         try spread.writeHead()
-        let identical: Int = (spread.image.count + windowSize - 1) / windowSize
-        if form == .metabox { spread.appendMetabox() } else { spread.moveInodes(behind: identical) }
-        // The last window must not end outside the file.
-        spread.pad(to: spread.image.count + windowSize)
-        try BootstrapWriter.setUUID(uuid, &spread.image)
-        return form == .metabox ? spread.image : try spread.outerImage(identical) + spread.image
+        spread.pad(to: spread.image.count)
+        return form == .metabox ? try spread.withMetabox(uuid) : try spread.inOuterImage(uuid)
     }
 
-    private init(_ bootstrap: UnsafeRawBufferPointer, form: Form) throws(ErofsError) {
+    /// The numbers that `write` gives the inodes of a bootstrap.
+    package static func numbers(
+        of bootstrap: UnsafeRawBufferPointer, after start: InodeNumbers.Position
+    ) throws(ErofsError) -> InodeNumbers {
+        try SpreadImage(bootstrap, .metabox, after: start, origin: 0).numbers
+    }
+
+    private init(
+        _ bootstrap: UnsafeRawBufferPointer, _ form: Form, after start: InodeNumbers.Position, origin: UInt64,
+        isPacked: Bool = false
+    ) throws(ErofsError) {
         reader = TreeReader(bytes: ImageBytes(bootstrap), superblock: try Superblock(image: bootstrap))
         self.form = form
+        self.origin = origin
         let head: Int = Self.deviceTable + (reader.superblock.deviceCount + 1) * Int(DeviceSlot.size)
-        base = (head + Self.blockSize - 1) / Self.blockSize
+        // No window may begin before the file.
+        base = max((head + Self.blockSize - 1) / Self.blockSize, Self.windowBlocks - 1)
         image = [UInt8](repeating: 0, count: base * Self.blockSize)
-        image.reserveCapacity(image.count + bootstrap.count + bootstrap.count / 8 + 2 * Self.windowSize)
+        image.reserveCapacity(image.count + bootstrap.count + Self.blockSize)
         image += bootstrap
-        windowOfInode = [UInt32](repeating: 0, count: bootstrap.count / Int(Inode.slotSize))
+        numbers = InodeNumbers(bootstrapSize: bootstrap.count, after: start, isPacked: isPacked)
+        firstWindow = numbers.next / Self.windowBlocks
         claims = Claims(size: bootstrap.count)
+        try renumber()
     }
 
     // MARK: Inodes
 
     private var root: UInt64 { UInt64(reader.superblock.rootNid) }
+
+    /// Before Linux 6.13, a file handle of EROFS has 32 bits. overlayfs finds a copied file's number by its handle.
+    private var fits: Bool {
+        form == .metabox || origin + UInt64(numbers.next * InodeNumbers.slotsPerBlock) <= 1 << 32
+    }
 
     private mutating func renumber() throws(ErofsError) {
         var pending: [Inode] = [try place(root)]
@@ -86,7 +124,7 @@ package struct SpreadImage {
                 let block: DirectoryBlock = try reader.block(number, of: directory)
                 for index in 0..<block.count {
                     let nid: UInt64 = try block.entry(index).nid
-                    if windowOfInode[Int(nid)] == 0, case let inode = try place(nid), inode.type == .directory {
+                    if !numbers.contains(nid), case let inode = try place(nid), inode.type == .directory {
                         pending.append(inode)
                     }
                     let entry = Int(directory.flatOffset(block: number)) + index * FileTree.Directory.entrySize
@@ -94,18 +132,13 @@ package struct SpreadImage {
                 }
             }
         }
-        guard form == .metabox || windows.count <= Self.maxNestedWindows else {
-            throw ErofsError(
-                .limitExceeded, "tree",
-                "more than \(Self.maxNestedWindows) files, which need Linux 6.17 and another engine than loop")
-        }
     }
 
     private func number(of nid: UInt64) -> UInt64 {
+        guard nid == root else { return origin + numbers[nid] }
         // The superblock cannot name a root in the metabox.
-        if form == .metabox, nid == root { return nid }
-        let slot: UInt64 = nid % (UInt64(Self.blockSize) / Inode.slotSize)
-        return (UInt64(windowOfInode[Int(nid)]) * Self.spacing + slot) | (form == .metabox ? Self.metaboxBit : 0)
+        let slots = UInt64(InodeNumbers.slotsPerBlock)
+        return form == .metabox ? nid : UInt64(Self.windowBlocks) * slots + nid % slots
     }
 
     /// Gives an inode as many windows as its attributes and chunk table need, and corrects its block addresses.
@@ -114,11 +147,14 @@ package struct SpreadImage {
         let end: UInt64 = inode.layout == .chunkBased ? try moveChunks(of: inode) : try moveFlatData(of: inode)
         try claims.add(inode.offset..<end, inode.place)
         try claimSharedAttributes(of: inode)
-        windowOfInode[Int(nid)] = UInt32(windows.count)
-        let first = Int(inode.offset) / Self.blockSize
-        for block in stride(from: first, through: Int(end - 1) / Self.blockSize, by: Self.windowBlocks) {
-            windows.append(UInt32(base + block))
+        let (first, last) = (base + Int(inode.offset) / Self.blockSize, base + Int(end - 1) / Self.blockSize)
+        let (window, position) = numbers.add(inode, blocks: last - first + 1)
+            .quotientAndRemainder(dividingBy: Self.windowBlocks)
+        while firstWindow + windows.count < window { windows.append(0) }
+        for block in stride(from: first - position, through: last, by: Self.windowBlocks) {
+            windows.append(UInt32(block))
         }
+        if nid == root { rootWindows = stride(from: first, through: last, by: Self.windowBlocks).map { UInt32($0) } }
         return inode
     }
 
@@ -179,42 +215,70 @@ package struct SpreadImage {
         }
     }
 
-    private mutating func appendMetabox() {
-        let at: Int = image.count
-        let metadata: Int = base * Self.blockSize + Int(reader.superblock.metadataOffset)
+    private mutating func withMetabox(_ uuid: [UInt8]) throws(ErofsError) -> Contents {
+        let at = image.count
+        let metadata = base * Self.blockSize + Int(reader.superblock.metadataOffset)
         put(UInt64(at - metadata) / Inode.slotSize, at: Int(Superblock.offset + Superblock.size))
-        pad(to: at + 64 + 4 * windows.count)
-        put(1 | Inode.Layout.chunkBased.rawValue << 1, at: at)
-        put(FileType.regular.modeBits, at: at + 4)
-        put(UInt64(windows.count * Self.windowSize), at: at + 8)
-        put(Self.windowBits, at: at + 16)
-        put(UInt32(1), at: at + 44)
-        for (index, block) in windows.enumerated() { put(block, at: at + 64 + 4 * index) }
+        try BootstrapWriter.setUUID(uuid, &image)
+        let inode = Self.inode(windows: firstWindow + windows.count)
+        let table = at + inode.count + 4 * firstWindow
+        return contents(
+            [(0, image), (at, inode), (table, Self.table(of: windows, after: 0))], end: table + 4 * windows.count)
     }
 
-    /// The inner image begins with windows that show it as it is stored, so that block addresses hold.
-    private mutating func moveInodes(behind identical: Int) {
+    /// The inner image follows the outer one's metadata. It begins with windows that show it as it is stored, so that
+    /// block addresses hold.
+    private mutating func inOuterImage(_ uuid: [UInt8]) throws(ErofsError) -> Contents {
+        let identical = (image.count + Self.windowSize - 1) / Self.windowSize
         put(UInt16(number(of: root)), at: Int(Superblock.offset) + 14)
         put(UInt32(identical * Self.windowBlocks), at: Int(Superblock.offset) + 40)
+        try BootstrapWriter.setUUID(uuid, &image)
+        let skipped = identical + Int(origin) / (Self.windowBlocks * InodeNumbers.slotsPerBlock) + firstWindow
+        let outer = try Self.outerImageWithoutFile() + Self.inode(windows: skipped + windows.count)
+        let table = outer.count + 4 * skipped
+        let inner = (table + 4 * windows.count + Self.blockSize - 1) / Self.blockSize
+        let leading = (0..<identical).map { UInt32($0 * Self.windowBlocks) } + [0] + rootWindows
+        let parts: [Part] = [
+            (0, outer + Self.table(of: leading, after: inner)), (table, Self.table(of: windows, after: inner)),
+            (inner * Self.blockSize, image),
+        ]
+        return contents(parts, end: inner * Self.blockSize + image.count)
     }
 
-    /// The metadata of the outer image, which the inner one follows.
-    private func outerImage(_ identical: Int) throws(ErofsError) -> [UInt8] {
-        let step = UInt32(Self.windowBlocks)
-        let starts: [UInt32] = (0..<UInt32(identical)).map { $0 * step } + windows
-        func write(innerAt first: Int) throws(ErofsError) -> [UInt8] {
-            let extents: [FileTree.Extent] = starts.enumerated().map { index, block in
-                FileTree.Extent(fileBlock: UInt32(index) * step, device: 0, block: UInt32(first) + block, count: step)
-            }
-            let attributes = FileTree.Attributes(permissions: 0o500)
-            let entry = FileTree.Entry(name: Array(Self.fileName.utf8), inode: 1)
-            let nodes: [FileTree.Node] = [
-                FileTree.Node(attributes, .directory(FileTree.Directory([entry]))),
-                FileTree.Node(attributes, .file(size: UInt64(starts.count * Self.windowSize), extents)),
-            ]
-            return try BootstrapWriter.write(FileTree(inodes: nodes), devices: [])
-        }
-        return try write(innerAt: try write(innerAt: 0).count / Self.blockSize)
+    /// The last window must not end outside the file.
+    private func contents(_ parts: [Part], end: Int) -> Contents {
+        let size = (end + Self.blockSize - 1) / Self.blockSize * Self.blockSize + Self.windowSize
+        return Contents(parts: parts, size: size, numbers: numbers)
+    }
+
+    /// An image with one file, up to that file's inode.
+    private static func outerImageWithoutFile() throws(ErofsError) -> [UInt8] {
+        let attributes = FileTree.Attributes(permissions: 0o500)
+        let entry = FileTree.Entry(name: Array(fileName.utf8), inode: 1)
+        let tree = FileTree(inodes: [
+            FileTree.Node(attributes, .directory(FileTree.Directory([entry]))),
+            FileTree.Node(attributes, .file(size: 0, [])),
+        ])
+        let end = blockSize + (try BootstrapPlan(tree).locations[1].offset)
+        return Array(try BootstrapWriter.write(tree, devices: []).prefix(end))
+    }
+
+    /// The extended inode of the file of windows. Its chunk table follows it.
+    private static func inode(windows count: Int) -> [UInt8] {
+        var out = ByteWriter()
+        out.integer(UInt32(1 | Inode.Layout.chunkBased.rawValue << 1))
+        out.integer(UInt32(FileType.regular.modeBits | 0o400))
+        out.integer(UInt64(count * windowSize))
+        out.integer(windowBits)
+        out.raw(repeatElement(0, count: 24))
+        // The link count.
+        out.integer(UInt32(1))
+        out.raw(repeatElement(0, count: 16))
+        return out.bytes
+    }
+
+    private static func table(of blocks: [UInt32], after first: Int) -> [UInt8] {
+        blocks.map { ($0 + UInt32(first)).littleEndian }.withUnsafeBytes { Array($0) }
     }
 
     // MARK: Bytes

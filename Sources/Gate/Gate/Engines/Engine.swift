@@ -46,6 +46,8 @@ protocol Engine: Sendable {
     func adopt(_ kept: [String: File], blobs: BlobTable, records: ImageRecords)
     /// Whether the kernel has such a file system of the image.
     func hasFileSystem(of image: Digest) -> Bool
+    /// Whether a layer is a directory of the one file system that this process serves for all layers.
+    func sharesFileSystem(_ layer: Digest) -> Bool
     /// Whether a complete image can be read when this process is gone. `mounts` are those at its `mountPath`.
     func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool
     /// Whether an image's mount died with an earlier process. `isFresh`: no descriptor was kept.
@@ -54,6 +56,8 @@ protocol Engine: Sendable {
 
 extension Engine {
     var needsMarks: Bool { Self.needsMarks }
+
+    func sharesFileSystem(_ layer: Digest) -> Bool { false }
 
     /// The shard of a file. The inode decides, not Hasher: after a restart the file must have the same group, which has
     /// its mark.

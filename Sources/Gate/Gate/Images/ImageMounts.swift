@@ -7,6 +7,8 @@ import Synchronization
 /// Mounts and unmounts images. The caller holds `ImageAdmin.turn`.
 final class ImageMounts: Sendable {
     let lost = LostMounts()
+    /// They are kept while any image is mounted for containers.
+    let empty: EmptyFileSystems
     private let store: Store
     private let blobs: BlobTable
     private let engine: any Engine
@@ -21,11 +23,12 @@ final class ImageMounts: Sendable {
     /// The uses of images that the last search found.
     private let lastUsers = Mutex<ImageUsers?>(nil)
     /// The images whose mounts have the inode numbers that containers need.
-    private let spread = Mutex<Set<Digest>>([])
+    private let spread = Mutex<[Digest: InodeNumbers.Span]>([:])
 
     init(store: Store, blobs: BlobTable, engine: any Engine, syncer: Syncer, counters: GateCounters, log: GateLog) {
         (self.store, self.blobs, self.engine, self.counters, self.log) = (store, blobs, engine, counters, log)
         self.syncer = syncer
+        empty = EmptyFileSystems(store.directory)
     }
 
     private func users(countsCopies: Bool = true) throws(StoreError) -> ImageUsers {
@@ -60,20 +63,48 @@ final class ImageMounts: Sendable {
     }
 
     /// Whether containers can use an image's mount. It needs no turn.
-    func isMountedForContainers(_ digest: Digest) -> Bool {
-        spread.withLock { $0.contains(digest) } && Mount.isMountPoint(store.directory.mountPoint(digest))
+    func isMountedForContainers(_ digest: Digest, after start: InodeNumbers.Position? = nil) -> Bool {
+        guard let span = spread.withLock({ $0[digest] }), span.start == start ?? span.start else { return false }
+        return Mount.isMountPoint(store.directory.mountPoint(digest))
+    }
+
+    /// The inode numbers of an image's mount for containers, or of its last one. It needs no turn.
+    func span(of digest: Digest) -> InodeNumbers.Span? {
+        spread.withLock { $0[digest] } ?? storedSpan(of: digest)
+    }
+
+    private func storedSpan(of digest: Digest) -> InodeNumbers.Span? {
+        SpreadFile.span(at: "\(store.directory.image(digest))/\(SpreadImage.fileName)")
+    }
+
+    /// Mounts the empty file systems for an overlay of these layers, or without any, of a native image. It needs no turn.
+    func padding(below layers: [Digest]) -> EmptyFileSystems.Padding {
+        let separate = layers.count { !engine.sharesFileSystem($0) }
+        return empty.provide(below: max(1, separate + (separate < layers.count ? 1 : 0)))
+    }
+
+    private func forgetNumbers(of digest: Digest) {
+        let isLast = spread.withLock { spread in
+            spread[digest] = nil
+            return spread.isEmpty
+        }
+        if isLast { empty.removeAll() }
     }
 
     /// - Parameters:
     ///   - forContainers: replaces a mount with other inode numbers. Its users keep their file system.
+    ///   - start: the position that those numbers must follow. Without one, the image keeps its last.
+    ///   - mustFit: whether it is an error if they cannot.
     ///   - results: nil while no request can wait for the turn, at the start and the end of this process.
-    func mount(_ stored: StoredImage, forContainers: Bool = false, after results: StepResults?) throws(StoreError) {
+    func mount(
+        _ stored: StoredImage, forContainers: Bool = false, from start: InodeNumbers.Position? = nil,
+        mustFit: Bool = false, after results: StepResults?
+    ) throws(StoreError) {
         var image: StoredImage = stored
         try store.trust.refuseInvalidLayers(among: image.layers)
-        let wasSpread: Bool = spread.withLock { $0.contains(stored.digest) }
-        image.isSpread = forContainers || wasSpread
+        image.isSpread = forContainers || spread.withLock { $0[stored.digest] != nil }
         let wasMounted: Bool = try isMounted(image.digest)
-        if wasMounted, image.isSpread == wasSpread { return }
+        if wasMounted, !forContainers || isMountedForContainers(image.digest, after: start) { return }
         let file: File = try store.records.bootstrap(of: image.digest)
         // `withBootstrap` reports the error.
         if let input = try? FileDigests.Input(file) { try results?.requireHashed([input], of: image.digest) }
@@ -81,8 +112,14 @@ final class ImageMounts: Sendable {
         if image.isLargeModel, image.blobs.allSatisfy(\.isComplete) { open.forEach(syncAndProve) }
         let known: FileDigests = results?.digests ?? FileDigests()
         if image.isSpread {
-            let spreadFile = SpreadFile(image: image, form: engine.spreadForm, records: store.records)
-            if let results { try results.write(spreadFile, known: known) } else { try spreadFile.write(known: known) }
+            let spreadFile = SpreadFile(
+                image: image, form: engine.spreadForm, start: start ?? span(of: image.digest)?.start ?? .lowest,
+                mustFit: mustFit, records: store.records)
+            if let results {
+                image.numbers = try results.write(spreadFile, known: known)
+            } else {
+                image.numbers = try spreadFile.write(known: known)
+            }
         }
         if wasMounted {
             try giveWay(image)
@@ -115,7 +152,7 @@ final class ImageMounts: Sendable {
                 throw error
             }
         }
-        if image.isSpread { spread.withLock { _ = $0.insert(stored.digest) } }
+        if let span = image.numbers?.span { spread.withLock { $0[stored.digest] = span } }
         log.log(.info, "mounted", ["image": "\(store.name(of: image.digest))", "path": image.mountPath])
     }
 
@@ -175,12 +212,12 @@ final class ImageMounts: Sendable {
     /// Unmounts an image unless it is in use elsewhere. An image that does not load any more is unmounted as well.
     /// - Parameter despiteCopies: whether mounts that `detachCopies` can remove are no use.
     func unmount(_ digest: Digest, despiteCopies: Bool = false) throws(StoreError) {
-        guard try isMounted(digest) else { return }
+        guard try isMounted(digest) else { return forgetNumbers(of: digest) }
         if let user = try despiteCopies ? users(countsCopies: false)[digest] : user(of: digest) {
             throw inUse(digest, user)
         }
         try detach(digest)
-        spread.withLock { _ = $0.remove(digest) }
+        forgetNumbers(of: digest)
         log.log(.info, "unmounted", ["image": "\(digest)"])
         unmarkUnused(digest)
     }
@@ -188,7 +225,7 @@ final class ImageMounts: Sendable {
     /// Unmounts a layer without a search for its users: an overlay keeps the file system, and loses nothing. Throws while
     /// reads wait for its data, since they may be such a user's.
     func unmountLayer(_ digest: Digest) throws(StoreError) {
-        guard try isMounted(digest) else { return }
+        guard try isMounted(digest) else { return forgetNumbers(of: digest) }
         let image: StoredImage? = tolerating("cannot load an image") { try blobs.load(digest) }
         for open in (image?.blobs ?? []).map(blobs.open)
         where open.shard.outstanding.contains(where: { $0.blob == open.handle }) {
@@ -198,7 +235,7 @@ final class ImageMounts: Sendable {
         try attempt("unmount \(target)") { () throws(SystemError) in
             try Thread.aside { () throws(SystemError) in try Mount.unmount(target) }
         }
-        spread.withLock { _ = $0.remove(digest) }
+        forgetNumbers(of: digest)
         unmarkUnused(digest)
     }
 
@@ -275,7 +312,11 @@ final class ImageMounts: Sendable {
         }
         guard let table = tolerating("cannot read the mount table", { try MountTable(store.directory) }) else { return }
         let found: [MountEntry] = table.entries.filter { SpreadFile.isNamed(by: $0.imageSource) }
-        spread.withLock { $0 = Set(MountTable(directory: store.directory, entries: found).images) }
+        // A mount of release 0.6.0 has no span, so the next container replaces it.
+        for image in MountTable(directory: store.directory, entries: found).images {
+            let span = storedSpan(of: image)
+            spread.withLock { $0[image] = span }
+        }
         let dead = table.images.filter { engine.hasLost($0, mounts: table[$0], isFresh: isFresh) }
         let users =
             dead.isEmpty

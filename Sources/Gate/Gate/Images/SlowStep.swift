@@ -40,8 +40,8 @@ struct StepResults: Sendable {
     var digests = FileDigests()
     /// The last tree that was read, with the digest of its bootstrap.
     var tree: (bootstrap: Digest, outcome: Result<BootstrapTree, SystemError>)?
-    /// By image: the outcome of writing its `SpreadFile`.
-    var spread: [Digest: Result<Void, StoreError>] = [:]
+    /// By image: the outcome of writing its `SpreadFile`, and the position that its numbers follow.
+    var spread: [Digest: (start: InodeNumbers.Position, outcome: Result<InodeNumbers, StoreError>)] = [:]
     var hasAddedBlobs: Bool = false
     var isSynced: Bool = false
 
@@ -67,13 +67,14 @@ struct StepResults: Sendable {
     }
 
     /// Writes the `SpreadFile` of an image. Throws a step unless that is quick, or a step has done it.
-    func write(_ file: SpreadFile, known: FileDigests) throws(StoreError) {
+    func write(_ file: SpreadFile, known: FileDigests) throws(StoreError) -> InodeNumbers {
         let image: StoredImage = file.image
         guard image.bootstrapSize > SlowStep.maxQuickBytes else { return try file.write(known: known) }
-        if let outcome: Result<Void, StoreError> = spread[image.digest] { return try outcome.get() }
+        if let written = spread[image.digest], written.start == file.start { return try written.outcome.get() }
         throw StoreError(
             lacking: .read(image.digest, bytes: image.bootstrapSize) { results in
-                results.spread[image.digest] = Result { () throws(StoreError) in try file.write(known: known) }
+                let outcome = Result { () throws(StoreError) in try file.write(known: known) }
+                results.spread[image.digest] = (file.start, outcome)
             })
     }
 

@@ -21,6 +21,7 @@ final class ImageViews: Sendable {
     private static let idleMilliseconds: Int = 60_000
 
     private let store: Store
+    private let mounts: ImageMounts
     private let links: LayerLinks
     private let log: GateLog
     private let root: String
@@ -32,8 +33,9 @@ final class ImageViews: Sendable {
     /// Lookups by name, since a view waits for its layers.
     private let jobs = SerialQueues<String>("view-jobs", threads: 64, capacity: 256)
 
-    init(_ store: Store, log: GateLog) {
+    init(_ store: Store, mounts: ImageMounts, log: GateLog) {
         self.store = store
+        self.mounts = mounts
         self.log = log
         links = LayerLinks(store.directory)
         root = store.directory.views
@@ -124,11 +126,14 @@ final class ImageViews: Sendable {
         // Unpacked layers keep their inode numbers only beside an upper directory. Its absolute path also marks the
         // overlay as ours for `LayerLinks`.
         for name in ["upper", "work"] { try Directory.create("\(base)/\(name)", mode: 0o755) }
-        let options: [String] = [
-            "index=off", "xino=on", "upperdir=\(base)/upper", "workdir=\(base)/work",
-            "lowerdir=" + links.lowerDirectories(of: GateProtocol.Stack(lowers: lowers)),
-        ]
-        try Mount.overlay(options, isWritable: false, relativeTo: store.directory.root, at: place(id))
+        let layers = "lowerdir=" + links.lowerDirectories(of: GateProtocol.Stack(lowers: lowers))
+        let options = ["index=off", "xino=on", "upperdir=\(base)/upper", "workdir=\(base)/work"]
+        let padding = mounts.padding(below: lowers.compactMap(links.image))
+        let padded = (0..<padding.needed).reduce(layers) { $0 + ":\(EmptyFileSystems.name)/\($1)" }
+        // The options must fit into one page.
+        let fits = (options + [padded]).joined(separator: ",").utf8.count < 4096
+        try Mount.overlay(
+            options + [fits ? padded : layers], isWritable: false, relativeTo: store.directory.root, at: place(id))
     }
 
     // MARK: Removing

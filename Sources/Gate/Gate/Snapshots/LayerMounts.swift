@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import LinuxSystem
 import Synchronization
 
@@ -30,8 +31,8 @@ final class LayerMounts: Sendable {
         links = LayerLinks(images.store.directory)
     }
 
-    /// The layers of these snapshots; nil unless all are mounted and may be used. It needs no turn, so that the start of
-    /// a container does not wait for other images.
+    /// The layers of these snapshots, nearest first; nil unless all are mounted and may be used together. It needs no
+    /// turn, so that the start of a container does not wait for other images.
     func promise(_ ids: [UInt64]) -> [StoredImage]? {
         let found: [StoredImage] = mounted.withLock { mounted in
             ids.compactMap { id in
@@ -41,9 +42,19 @@ final class LayerMounts: Sendable {
             }
         }
         let isUsable: Bool =
-            found.count == ids.count && found.allSatisfy { images.mounts.isMountedForContainers($0.digest) }
+            found.count == ids.count && areNumberedInOrder(found)
             && images.store.trust.invalidLayer(among: found.flatMap(\.blobs)) == nil
         return isUsable ? found : nil
+    }
+
+    /// Whether each layer is mounted with inode numbers that follow those of the next.
+    private func areNumberedInOrder(_ layers: [StoredImage]) -> Bool {
+        var start: InodeNumbers.Position?
+        for layer in layers.reversed() {
+            guard images.mounts.isMountedForContainers(layer.digest, after: start) else { return false }
+            start = images.mounts.span(of: layer.digest)?.end
+        }
+        return true
     }
 
     /// The mounts with this blob that containerd has been told of.
@@ -64,9 +75,12 @@ final class LayerMounts: Sendable {
     // MARK: With the turn
 
     /// - Parameter results: nil to take over the mount of an earlier process as it is.
-    func mount(_ id: UInt64, _ digest: Digest, after results: StepResults?) throws(StoreError) {
+    func mount(
+        _ id: UInt64, _ digest: Digest, from start: InodeNumbers.Position? = nil, mustFit: Bool = false,
+        after results: StepResults?
+    ) throws(StoreError) {
         let image: StoredImage = try images.blobs.load(digest)
-        try images.mounts.mount(image, forContainers: results != nil, after: results)
+        try images.mounts.mount(image, forContainers: results != nil, from: start, mustFit: mustFit, after: results)
         mounted.withLock { $0[id] = Mounted(image: image, since: .now, lastUse: .now, promised: $0[id]?.promised) }
     }
 

@@ -26,14 +26,15 @@ final class MappedLayers: Sendable {
         promised = Mutex(Dictionary(earlier.map { ($0, Monotonic.now) }) { first, _ in first })
     }
 
-    func show(_ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace) throws(SystemError) {
+    /// - Returns: whether `l/empty/all` leads to the empty file systems.
+    func show(_ stack: GateProtocol.Stack, for id: UInt64, in namespace: UserNamespace) throws(SystemError) -> Bool {
         try promised.withLock { promised throws(SystemError) in
             let base: String = "\(root)/mapped/\(id)"
             let plain: String = "\(root)/snapshots/\(id)/l"
             promised[id] = .now
             // containerd asks several times for one start, and may be using the directories now.
             let last: String = stack.image?.hex ?? stack.lowers.last?.description ?? ""
-            if Mount.isMountPoint("\(plain)/\(last)") { return }
+            if Mount.isMountPoint("\(plain)/\(last)") { return Directory.exists(plain + "/empty") }
             try clear(base)
             let users: File = try Self.open(namespace)
             for path in [root + "/mapped", base, base + "/m", plain] {
@@ -41,6 +42,7 @@ final class MappedLayers: Sendable {
             }
             // `clear` finds these mounts through the link.
             try Directory.link(base + "/l", to: plain)
+            let hasEmpty = try linkEmpty(at: plain + "/empty", testingAt: base + "/m/empty", users)
             /// Shows `source` at `l/NAME`, above links to these entries of its mapped copy.
             func show(_ source: String, as name: String, entries: [String]) throws(SystemError) {
                 let mapped: String = "\(base)/m/\(name)"
@@ -62,7 +64,22 @@ final class MappedLayers: Sendable {
                 try Directory.link(cover + "/mnt", to: "../image")
                 try Mount.show(cover, at: "\(plain)/\(image.hex)")
             }
+            return hasEmpty
         }
+    }
+
+    /// Empty file systems need no other owners. But a containerd that maps each lower directory would fail on them before
+    /// Linux 6.3, which cannot map tmpfs.
+    private func linkEmpty(at directory: String, testingAt target: String, _ users: File) throws(SystemError) -> Bool {
+        let all = "\(root)/\(EmptyFileSystems.name)"
+        try Directory.create(target, mode: 0o700)
+        let mapped: Void? = tolerating("cannot map an empty file system", expecting: [EINVAL, ENOENT]) {
+            try Mount.show(all + "/0", at: target, in: users)
+        }
+        guard mapped != nil else { return false }
+        try Directory.create(directory, mode: 0o700)
+        try Directory.link(directory + "/all", to: all)
+        return true
     }
 
     private static func open(_ namespace: UserNamespace) throws(SystemError) -> File {

@@ -85,8 +85,7 @@ final class SnapshotDirectories: Sendable {
             }
         case .mapLayers(let id, let lowers, let namespace, let image):
             attempt(answer) { () throws(SystemError) in
-                try mapped.show(GateProtocol.Stack(lowers: lowers, image: image), for: id, in: namespace)
-                return .done()
+                .done(try mapped.show(GateProtocol.Stack(lowers: lowers, image: image), for: id, in: namespace) ? 1 : 0)
             }
         case .listSnapshots(let after):
             attempt(answer) { () throws(SystemError) in .snapshots(try list(after: after)) }

@@ -1,5 +1,6 @@
 import ChunkCore
 import Glibc
+import ImageFormat
 import Integrity
 import LinuxSystem
 import Synchronization
@@ -20,6 +21,10 @@ final class SnapshotLayers: Sendable {
     /// Time that chunksnap has to claim a file system whose link is lost.
     private static let claimMilliseconds: Int = 600_000
 
+    /// With more layers, their paths and those of the empty file systems would exceed the page that an overlay's options
+    /// may fill.
+    private static let maxLayers: Int = 200
+
     private var store: Store { images.store }
 
     init(images: ImageAdmin, log: GateLog) {
@@ -27,7 +32,7 @@ final class SnapshotLayers: Sendable {
         self.log = log
         links = LayerLinks(images.store.directory)
         mounts = LayerMounts(images)
-        views = ImageViews(images.store, log: log)
+        views = ImageViews(images.store, mounts: images.mounts, log: log)
     }
 
     /// Takes over what an earlier process has left.
@@ -106,7 +111,13 @@ final class SnapshotLayers: Sendable {
             }
             throw Self.missing(layer.chain)
         }
+        let lower = layer.below.lazy.compactMap(links.image).first
         if linked == nil {
+            // Above a layer of chunkd, the paths of unpacked ones would be longer still.
+            let count = store.pulls.table.withLock { $0[layer.manifest]?.count ?? 0 }
+            guard count <= Self.maxLayers || lower != nil || layer.isRestored else {
+                throw StoreError(.limit, "the image has \(count) layers, limit \(Self.maxLayers)", errno: E2BIG)
+            }
             try attempt("add snapshot \(layer.id)") { () throws(SystemError) in try links.link(layer.id, to: image) }
         }
         unwanted.withLock { $0[image] = nil }
@@ -119,7 +130,10 @@ final class SnapshotLayers: Sendable {
             try make(image, of: stored[0], layer, from: try built.outcome(for: stored))
         }
         images.pulls.noteAdded(image, of: layer.chain)
-        if !layer.isRestored { try mounts.mount(layer.id, image, after: results) }
+        guard !layer.isRestored else { return }
+        // If the numbers below are not known, the first container corrects those of this layer.
+        let start = lower.flatMap(images.mounts.span)?.end
+        try mounts.mount(layer.id, image, from: start, mustFit: true, after: results)
     }
 
     private func make(
@@ -152,27 +166,35 @@ final class SnapshotLayers: Sendable {
         return incomplete.allSatisfy { store.chain(of: $0.digest).map(hasSource) == true } ? incomplete.count : nil
     }
 
+    /// Mounts the empty file systems for an overlay of these layers, or without any, of a native image. It needs no turn.
+    func padding(below ids: [UInt64]) -> EmptyFileSystems.Padding {
+        images.mounts.padding(below: ids.compactMap(links.image))
+    }
+
     /// Returns the number of incomplete layers. Damaged ones are removed, so that chunksnap can add them again.
     func mount(_ ids: [UInt64], after results: StepResults) throws(StoreError) -> Int {
         // Those that were mounted before a step must not count as idle.
         if results.isRepeated { _ = mounts.promise(ids) }
         var bytes: UInt64 = 0
         var damage: StoreError?
+        // The first layer keeps its numbers, since a request may leave out those below it.
+        var start: InodeNumbers.Position?
         for id in ids.reversed() {
             guard let image: Digest = links.image(of: id) else {
                 throw StoreError(.notFound, "snapshot \(id) has no layer", errno: ENOENT)
             }
-            if !images.mounts.isMountedForContainers(image) {
+            defer { start = images.mounts.span(of: image)?.end }
+            if !images.mounts.isMountedForContainers(image, after: start) {
                 // A mount takes longer with a larger bootstrap, so other requests get the turn in between.
                 if bytes > SlowStep.maxQuickBytes { throw StoreError(lacking: .read(image, bytes: 0) { _ in }) }
                 bytes += (try? store.records.bootstrapFile(image).size()) ?? 0
             }
-            do throws(StoreError) { try mounts.mount(id, image, after: results) } catch {
+            do throws(StoreError) { try mounts.mount(id, image, from: start, after: results) } catch {
                 if error.step != nil { throw error }
                 // A backing file may have been replaced, and then the next try succeeds.
                 images.remover.forgetMisplaced()
                 do throws(StoreError) {
-                    try mounts.mount(id, image, after: results)
+                    try mounts.mount(id, image, from: start, after: results)
                     continue
                 } catch let again {
                     if again.step != nil { throw again }
@@ -226,7 +248,8 @@ final class SnapshotLayers: Sendable {
         guard let digest: Digest = links.image(of: id) else { return nil }
         let image = tolerating("cannot load an image", expecting: [ENOENT]) { try store.images.image(digest) }
         guard let image else { return .snapshotUsage(id: id, bytes: 0, inodes: 0) }
-        let metadata: UInt64 = image.bootstrapSize + ((try? File(naming: image.spreadPath).size()) ?? 0)
+        // The spread file has holes.
+        let metadata = image.bootstrapSize + UInt64((try? File(naming: image.spreadPath).status().st_blocks) ?? 0) * 512
         return .snapshotUsage(
             id: id, bytes: image.blobs.reduce(metadata) { $0 + $1.boundaries.rawSize },
             inodes: store.records.inodeCount(of: digest))

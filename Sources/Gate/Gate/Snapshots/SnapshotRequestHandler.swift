@@ -38,7 +38,7 @@ final class SnapshotRequestHandler: Sendable {
     /// must not wait for that. Nil if the request has to be queued.
     func answerAtOnce(_ request: GateProtocol.Request) -> GateProtocol.Event? {
         switch request {
-        case .mountLayers(let ids): return layers.promise(ids).map { .done(UInt64($0)) }
+        case .mountLayers(let ids): return layers.promise(ids).map { reply(for: ids, incomplete: $0) }
         case .openImage(let digest, mount: true, _):
             return held.withLock { $0[digest]?.info }.flatMap {
                 images.mounts.isMountedForContainers(digest) ? .image($0) : nil
@@ -51,6 +51,11 @@ final class SnapshotRequestHandler: Sendable {
             return nil
         default: return nil
         }
+    }
+
+    private func reply(for ids: [UInt64], incomplete: Int) -> GateProtocol.Event {
+        let padding = layers.padding(below: ids)
+        return .reply(errno: 0, value: UInt64(incomplete), message: "\(padding.needed) \(padding.uniform)")
     }
 
     private static func check(_ chains: [Digest], in digests: ManifestDigests, of image: Digest) -> GateProtocol.Event {
@@ -92,7 +97,7 @@ final class SnapshotRequestHandler: Sendable {
             try requireSpace(forNewPullOf: manifest)
             try layers.find(chain, of: manifest, after: results)
         case .endPull(let manifest): images.pulls.abandon(manifest)
-        case .mountLayers(let ids): return .done(UInt64(try layers.mount(ids, after: results)))
+        case .mountLayers(let ids): return reply(for: ids, incomplete: try layers.mount(ids, after: results))
         case .removeSnapshot(let id):
             try layers.remove(id)
             return .done(1)

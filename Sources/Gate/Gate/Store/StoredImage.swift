@@ -18,6 +18,8 @@ struct StoredImage: Sendable {
     let isModel: Bool
     /// Whether it is to be mounted with the inode numbers that containers need: see `SpreadImage`.
     var isSpread: Bool = false
+    /// Those numbers. Nil for a spread mount that release 0.6.0 has made.
+    var numbers: InodeNumbers?
 
     /// The blobs whose layers it relies on. A built image may share them, but has its own metadata.
     var layers: [Blob] { isOCI ? blobs : [] }

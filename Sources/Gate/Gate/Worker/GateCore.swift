@@ -180,6 +180,7 @@ final class GateCore: Sendable {
         snapshotLayers.views.unmountIdle(isUrgent: true)
         if let reason: String = images.stop() { return reason }
         snapshotLayers.views.detachAll()
+        images.mounts.empty.removeAll()
         return nil
     }
 }

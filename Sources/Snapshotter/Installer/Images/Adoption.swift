@@ -228,7 +228,9 @@ struct Adoption: Sendable {
     /// The directories in an option of an overlay, or the source of a bind mount.
     private static func directories(_ mounts: [WireMount], option: String) throws -> [String] {
         let listed = mounts.first?.options.first { $0.hasPrefix(option) }?.dropFirst(option.count).split(separator: ":")
-        let directories = listed?.map(String.init) ?? mounts.map(\.source)
+        // chunkd's overlays end with empty file systems, which are no layers.
+        let layers = listed?.filter { $0.split(separator: "/").dropLast().suffix(2) != ["gate", "empty"] }
+        let directories = layers?.map(String.init) ?? mounts.map(\.source)
         guard !directories.isEmpty, directories.allSatisfy({ $0.hasPrefix("/") && $0.hasSuffix("/fs") }) else {
             throw InstallError("unexpected directories of its layers: \(directories)")
         }

@@ -41,12 +41,18 @@ struct MountedTree {
     }
 
     /// Mounts a bootstrap as it is, or spread.
-    static func mount(_ image: String, _ devices: [String], _ form: SpreadImage.Form?, at target: String) throws {
+    static func mount(
+        _ image: String, _ devices: [String], _ form: SpreadImage.Form?, after start: InodeNumbers.Position = .lowest,
+        at target: String
+    ) throws {
         guard let form else { return try Mount.erofs(image: image, devices: devices, at: target) }
         let bootstrap = try File(path: image, flags: O_RDONLY).contents(limit: Limits.maxBootstrapSize)
         let path = "\(image).\(form)"
         let uuid = [UInt8](repeating: 1, count: 16)
-        try write(try bootstrap.withUnsafeBytes { try SpreadImage.write($0, form: form, uuid: uuid) }, to: path)
+        let contents = try bootstrap.withUnsafeBytes { try SpreadImage.write($0, form: form, after: start, uuid: uuid) }
+        let file = try File(path: path, flags: O_WRONLY | O_CREAT | O_TRUNC)
+        try file.truncate(to: UInt64(contents.size))
+        for part in contents.parts { try file.writeAll(part.bytes, at: UInt64(part.offset)) }
         guard form == .nested else { return try Mount.erofs(image: path, devices: devices + [image], at: target) }
         let loop = try LoopDevice(on: try File(path: path, flags: O_RDONLY), isDirect: false)
         let outer = try Mount.detachedErofs(image: loop.path, devices: [])

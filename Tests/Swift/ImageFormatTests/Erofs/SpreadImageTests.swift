@@ -9,10 +9,76 @@ import Testing
 /// `BootstrapWriterTests` mounts each of its trees in both forms too.
 @Suite("Spread images")
 struct SpreadImageTests {
-    private func spread(_ bootstrap: [UInt8], _ form: SpreadImage.Form) throws -> [UInt8] {
+    private func spread(
+        _ bootstrap: [UInt8], _ form: SpreadImage.Form?, after start: InodeNumbers.Position = .lowest
+    ) throws -> SpreadImage.Contents {
         try bootstrap.withUnsafeBytes { bytes in
             try BootstrapValidator.validate(bytes, devices: [])
-            return try SpreadImage.write(bytes, form: form, uuid: [UInt8](repeating: 1, count: 16))
+            return try SpreadImage.write(bytes, form: form, after: start, uuid: [UInt8](repeating: 1, count: 16))
+        }
+    }
+
+    /// The position after layers that have used `block` blocks.
+    private func position(_ block: Int) throws -> InodeNumbers.Position {
+        var out = ByteWriter()
+        for value in [block, 0, block, 0] { out.integer(UInt32(value)) }
+        return try #require(InodeNumbers.Span(bytes: out.bytes)).end
+    }
+
+    /// A bootstrap of empty files, each with two names.
+    private func linkedFiles(_ count: Int) throws -> [UInt8] {
+        let entries = (0..<2 * count).map { FileTree.Entry(name: Array("\(100_000 + $0)".utf8), inode: 1 + $0 % count) }
+        let root = FileTree.Node(.plain, .directory(FileTree.Directory(entries)))
+        let files = repeatElement(FileTree.Node(.plain, .file(size: 0, [])), count: count)
+        return try BootstrapWriter.write(FileTree(inodes: [root] + files), devices: [])
+    }
+
+    @Test(
+        "layers of one shape differ in the low 32 bits, and their linked files in the low 16, also past 2^31",
+        arguments: [InodeNumbers.reservedBlocks, InodeNumbers.period - 100_000])
+    func lowBits(firstBlock: Int) throws {
+        let bootstrap = try linkedFiles(2000)
+        let tree = try BootstrapTree(bootstrap, devices: [])
+        let inodes = Set(try tree.entries(of: tree.root).map(\.node))
+        var start = try position(firstBlock)
+        var all: [UInt64] = []
+        for _ in 0..<8 {
+            let numbers = try spread(bootstrap, nil, after: start).numbers
+            let own = inodes.map { numbers[$0] }.sorted()
+            #expect(zip(own, own.dropFirst()).allSatisfy { $1 - $0 > 2048 })
+            all += own
+            start = try #require(InodeNumbers.Span(bytes: numbers.span.bytes)).end
+        }
+        #expect(all.count == 16_000 && Set(all.map { $0 & 0xFFFF }).count == 16_000)
+    }
+
+    @Test(
+        "a layer at the end of the 32 bits is mounted, and differs from the next in its low bits",
+        .enabled(if: KernelRequirement.shouldRun, "\(KernelRequirement.comment)"), arguments: SpreadImage.Form.allCases)
+    func endOfThePeriod(form: SpreadImage.Form) throws {
+        let scratch = try ScratchDirectory("spread")
+        let bootstrap = try linkedFiles(300)
+        var start = try position(InodeNumbers.period - 7000)
+        var all: Set<UInt64> = []
+        for layer in 0..<3 {
+            let (image, root) = (scratch.appending("image-\(layer)"), try scratch.makeDirectory("mount-\(layer)"))
+            try File(path: image, flags: O_WRONLY | O_CREAT).writeAll(bootstrap, at: 0)
+            try MountedTree.mount(image, [], form, after: start, at: root)
+            defer { try? Mount.unmount(root, lazily: true) }
+            all.formUnion(try Directory.names(root).map { try FileIdentity(path: "\(root)/\($0)").inode })
+            start = try spread(bootstrap, form, after: start).numbers.span.end
+        }
+        #expect(Set(all.map { $0 & 0x7FFF_FFFF }).count == 900)
+        let allowed: Range<UInt64> = 0x4000_0000..<(form == .metabox ? UInt64.max : 0x1_0000_0000)
+        #expect(all.allSatisfy { allowed.contains($0) })
+    }
+
+    @Test("a span that is cut short or out of range is not read")
+    func damagedSpan() throws {
+        let bytes = try spread(try linkedFiles(3), nil).numbers.span.bytes
+        #expect(bytes.indices.allSatisfy { InodeNumbers.Span(bytes: Array(bytes[..<$0])) == nil })
+        for value: UInt8 in [0, 0xFF] {
+            #expect(InodeNumbers.Span(bytes: [value, value, value, value] + bytes[4...]) == nil)
         }
     }
 
@@ -65,7 +131,8 @@ struct SpreadImageTests {
         var maker = TreeMaker()
         for number in 0..<20_000 { maker.add("\(number)", .fifo) }
         let bootstrap = try BootstrapWriter.write(maker.tree, devices: [])
-        #expect(try spread(bootstrap, form).count <= bootstrap.count + 8 * 20_000 + 96 << 10)
+        let written = try spread(bootstrap, form, after: position(1 << 23)).parts.reduce(0) { $0 + $1.bytes.count }
+        #expect(written <= bootstrap.count + 8 * 20_000 + 96 << 10)
     }
 
     @Test("a bootstrap in which new inode numbers would change other metadata is refused")

@@ -183,6 +183,8 @@ extension FuseBased {
         return server.trees.isAlive(image)
     }
 
+    func sharesFileSystem(_ layer: Digest) -> Bool { server.trees.shared?.has(layer) == true }
+
     func isIndependent(_ image: StoredImage, mounts: [MountEntry]) -> Bool {
         guard mounts.contains(where: \.isOnLoopDevice),
             let loops = tolerating("cannot list the loop devices", { try LoopDevice.all() })

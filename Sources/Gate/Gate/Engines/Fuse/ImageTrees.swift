@@ -108,8 +108,7 @@ final class ImageTrees: ReaderLoop {
             for part in names where part.hasPrefix(prefix) {
                 let slot = UInt64(part.dropFirst(prefix.count)) ?? 0
                 do {
-                    let path = try kept[part]?.path() ?? ""
-                    tree[slot] = try Self.content(at: path, slot: slot, blobs: blobs, records: records)
+                    tree[slot] = try Self.content(of: kept[part], slot: slot, blobs: blobs, records: records)
                     needed.formUnion([name, part])
                 } catch { log.log(.error, "a mounted image cannot be served: its reads fail", ["error": "\(error)"]) }
             }
@@ -120,16 +119,22 @@ final class ImageTrees: ReaderLoop {
     }
 
     private static func content(
-        at path: String, slot: UInt64, blobs: BlobTable, records: ImageRecords
+        of source: File?, slot: UInt64, blobs: BlobTable, records: ImageRecords
     ) throws -> TreeContent {
-        guard let digest = Digest(hex: path.split(separator: "/").dropLast().last ?? "") else {
+        let path = try source?.path() ?? ""
+        guard let source, let digest = Digest(hex: path.split(separator: "/").dropLast().last ?? "") else {
             throw SystemError(ENOENT, "find the image", path)
         }
         var image = try blobs.load(digest)
         image.isSpread = SpreadFile.isNamed(by: path)
         var bytes: [UInt8] = []
         try records.withBootstrap(of: image) { bytes = Array($0) }
-        return TreeContent(image, try image.tree(of: bytes), slot: slot)
+        let tree = try image.tree(of: bytes)
+        // The file may have been replaced since, so its path would not do.
+        if image.isSpread, let span = SpreadFile.span(at: "/proc/thread-self/fd/\(source.descriptor)") {
+            image.numbers = try bytes.withUnsafeBytes { try SpreadImage.numbers(of: $0, after: span.start) }
+        }
+        return TreeContent(image, tree, slot: slot)
     }
 
     private func register(_ tree: ImageTree) -> Served {

@@ -27,6 +27,10 @@ final class LayerTrees: Sendable {
             return false
         }
         let content = TreeContent(image, tree, slot: TreeContent.slot(ofSnapshot: id))
+        // The kernel caches the numbers of a layer, so one that is in use keeps those that it has.
+        if let served = trees.shared?[content.slot], served.numbering.span != content.numbering.span {
+            dropIfUnused(image.digest)
+        }
         return try changing.withLock { _ throws(SystemError) in
             let shared = try open(readAheadKiB: readAheadKiB)
             defer { closeIfEmpty(shared) }

@@ -11,10 +11,24 @@ struct TreeContent: Sendable {
         let data: File
     }
 
+    /// The inode numbers that programs see.
+    enum Numbering: Sendable {
+        /// Those of the bootstrap.
+        case plain
+        case spread(InodeNumbers)
+        /// Those of a mount that release 0.6.0 has made for containers.
+        case multiplied
+
+        var span: InodeNumbers.Span? {
+            if case .spread(let numbers) = self { numbers.span } else { nil }
+        }
+    }
+
     static let rootNode: UInt64 = 1
-    /// A bootstrap has at most 1 GiB, in units of 32 bytes.
-    private static let inodeBits: UInt64 = 25
-    /// Together with the inode and its spacing, this leaves four bits to overlayfs.
+    /// The bits of an inode number below the slot.
+    private static let inodeBits: UInt64 = 36
+    /// The part of the slot in an inode number. It leaves eight bits to overlayfs.
+    private static let slotMask: UInt64 = 1 << 20 - 1
     private static let maxSlot: UInt64 = 1 << 24 - 1
 
     let image: Digest
@@ -25,8 +39,7 @@ struct TreeContent: Sendable {
     var blobs: [Blob] = []
     /// Tells it from the other layers in `LayerTrees`. 0 if it has the file system to itself.
     var slot: UInt64 = 0
-    /// The factor from the bootstrap's inode numbers to those that programs see.
-    var spacing: UInt64 = 1
+    var numbering = Numbering.plain
     /// Whether a lookup of its directory in `LayerTrees` fails.
     var isHidden = false
 
@@ -40,7 +53,13 @@ struct TreeContent: Sendable {
     func inode(_ node: UInt64) -> UInt64 { node == Self.rootNode ? tree.root : (node &- 2) & 0xFFFF_FFFF }
 
     /// The number that programs see.
-    func number(_ inode: UInt64) -> UInt64 { (slot << Self.inodeBits + inode) * spacing }
+    func number(_ inode: UInt64) -> UInt64 {
+        switch numbering {
+        case .plain: inode
+        case .spread(let numbers): (slot & Self.slotMask) << Self.inodeBits + SpreadImage.firstNumber + numbers[inode]
+        case .multiplied: slot << Self.inodeBits + inode * 2048
+        }
+    }
 
     func blob(of piece: FilePiece) -> Blob? { blobs.indices.contains(piece.device - 1) ? blobs[piece.device - 1] : nil }
 }
@@ -50,6 +69,6 @@ extension TreeContent {
         self.init(
             image: image.digest, mountPath: image.mountPath, tree: tree,
             blobs: image.blobs.map { Blob(inode: $0.inode.inode, data: $0.reader) }, slot: slot,
-            spacing: image.isSpread ? SpreadImage.spacing : 1)
+            numbering: image.numbers.map(Numbering.spread) ?? (image.isSpread ? .multiplied : .plain))
     }
 }
