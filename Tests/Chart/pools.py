@@ -106,6 +106,35 @@ def check_mirror_service() -> None:
         expect(reason in template(None, CHART, "--set", values).stderr, f"{values} is not refused with: {reason}")
 
 
+def check_service_ports() -> None:
+    """On the host's network, a Service leads to a port that is privileged, or that the node's watchdog reserves."""
+    mirror = "mirror.service=true,chunkd.mirror.serviceRegistries={docker.io}"
+    lazy, own = "containerd.defaultSnapshotter=true", "chunkd.mirror.serviceListen=:5000"
+    for values, wanted in {
+        f"{lazy},{mirror},hub.service=true": {"chunkd": {"mirror": 477, "hub": 475}},
+        f"{lazy},{mirror},{own},mirror.nodes.label=os,mirror.nodes.values={{a}}":
+            {"chunkd": {"mirror": 5000}, "chunkd-mirror": {"mirror": 477}},
+        f"mirrorOnly=true,{mirror}": {"chunkd": {"mirror": 477}},
+        f"mirrorOnly=true,{mirror},chunkd.mirror.serviceListen=:500": {"chunkd": {"mirror": 500}},
+        f"mirrorOnly=true,{mirror},{own},mirror.acceptOpenPort=true": {"chunkd": {"mirror": 5000}},
+        "hub.service=true": {"chunkd": {"hub": 4715}},
+        "hub.service=true,hostNetwork=true,chunkd.hub.listen=:5000": {"chunkd": {"hub": 475}},
+    }.items():
+        objects = render(None, CHART, f"--set={values}")
+        for name, ports in wanted.items():
+            item = objects["DaemonSet", name]
+            containers = {container["name"]: container for container in item["spec"]["template"]["spec"]["containers"]}
+            found = {port["name"]: port["containerPort"] for port in containers["agent"]["ports"]}
+            expect(ports.items() <= found.items(), f"with {values}, {name} has the ports {found}")
+            agent, binder = variables(item, "agent"), variables(item, "gate" if "gate" in containers else "relay")
+            shared = ["PORTS_SOCKET", *(f"{service.upper()}_LISTEN_PORT" for service in ports)]
+            expect(all(agent[key] == binder[key] for key in shared), f"with {values}, no container binds the ports of {name}")
+            for service in ports:
+                expect(objects["Service", f"chunkd-{service}"]["spec"]["ports"][0]["port"] == 80, "a Service has another address")
+    refusal = template(None, CHART, f"--set=mirrorOnly=true,{mirror},mirror.port=477").stderr
+    expect("which mirror.service needs" in refusal, "the mirror and its service may have one port")
+
+
 def check_notes() -> None:
     text = notes("--set=retain.size=1Gi,retain.nodes.label=pool")
     expect(text.startswith("chunkd ") and "not use chunkd" not in text, "the notes overlook the snapshotter")
@@ -207,6 +236,7 @@ def main() -> None:
     check_platform_directories()
     check_modes()
     check_mirror_service()
+    check_service_ports()
     check_notes()
     check_both_pools()
     check_label_without_values()

@@ -101,6 +101,25 @@ class Node(Host):
     def command(self, program: str, *arguments: object) -> list[str]:
         return [*with_cluster_store(self.programs), *super().command(program, *arguments)]
 
+    def binding_ports(self) -> list[str]:
+        """A prefix for the agent, and for the program that binds the privileged ports of its services."""
+        return ["env", f"PORTS_SOCKET={self.sockets}/ports.sock"]
+
+    def begin(self, daemon: str) -> None:
+        services = [self.settings["mirror"].get("serviceListen"), self.settings.get("hub", {}).get("listen")]
+        if daemon != "chunkd" or not any(address and int(address.rsplit(":", 1)[1]) < 1024 for address in services):
+            super().begin(daemon)
+            return
+        if "serve-node" not in self.processes:
+            # As in the container `gate`, which has the pod's volume.
+            volume = 'mount -t tmpfs run /run && mkdir /run/chunkd-doctor && exec "$@"'
+            command = [*self.prefix, *self.binding_ports(), "unshare", "--mount", "sh", "-c", volume, "-",
+                       f"{self.programs}/chunkctl", "serve-node", "/", "--config", str(self.config)]
+            self.processes["serve-node"] = rig.Process(command, self.directory / "serve-node.log")
+            rig.until(TIMEOUT, "serve-node starts", (self.sockets / "ports.sock").exists)
+        self.processes[daemon] = rig.Process([*self.binding_ports(), *self.command(daemon, *self.arguments[daemon])],
+                                             self.directory / f"{daemon}.log")
+
     def configure(self) -> None:
         """Writes the settings, and puts the mirror in front of the registries as the installer does."""
         self.settings["cluster"]["seeds"] = [node.address for node in self.fleet.nodes if node is not self]
@@ -171,7 +190,8 @@ class MirrorNode(Node):
         commands = {"relay": self.command("chunkctl", "mirror", "relay", "--to", socket),
                     "chunkd": ["env", f"MIRROR_SOCKET={socket}", f"CONTAINERD_BLOBS={self.directory}/blobs", *self.command("chunkd")]}
         for daemon in daemons:
-            self.processes[daemon] = rig.Process([*commands[daemon], "--config", self.config], self.directory / f"{daemon}.log")
+            self.processes[daemon] = rig.Process([*self.binding_ports(), *commands[daemon], "--config", self.config],
+                                                 self.directory / f"{daemon}.log")
         if "chunkd" in self.processes:
             self.await_agent()
 

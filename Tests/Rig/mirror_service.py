@@ -1,11 +1,15 @@
 """An agent that has only the mirror and its service for pods, and skopeo as a client of such a service."""
 
+import errno
 import json
+import subprocess
 from collections.abc import Mapping
 from pathlib import Path
 
 import rig
 from rig.memory_registry import Image, digest
+
+LISTENER = "import socket, sys; socket.create_server((sys.argv[1], int(sys.argv[2])), reuse_port=True)"
 
 
 class Agent:
@@ -47,3 +51,12 @@ def copy(source: str, target: Path, *options: object) -> None:
 
 def has_layers(target: Path, image: Image) -> bool:
     return all(digest((target / layer.digest.removeprefix("sha256:")).read_bytes()) == layer.digest for layer in image.layers)
+
+
+def can_be_taken(port: int, host: str = "0.0.0.0") -> bool:
+    """Whether the user nobody can listen there."""
+    result = subprocess.run(["/usr/bin/python3", "-Ic", LISTENER, host, str(port)], user="nobody", cwd="/", capture_output=True,
+                            text=True, timeout=60, check=False)
+    if result.returncode and not any(f"[Errno {code}]" in result.stderr for code in (errno.EACCES, errno.EADDRINUSE)):
+        raise rig.Failed(result.stderr)
+    return result.returncode == 0

@@ -5,8 +5,10 @@ import contextlib
 import http.client
 import os
 import shutil
+import socket
 
 import harness
+import pytest
 import rig
 from rig import mirror_service
 from rig.fleet import Fleet
@@ -68,3 +70,40 @@ def test_stalled_jobs_leave_the_node_its_mirror(pytestconfig):
             node.containerd.pull(own)
             pull = node.request("/v1/stat")["recentPulls"][0]
             assert pull["reference"] == f"{registry.host}/{own.repository}" and pull["originBytes"] == len(layers[0].blob), pull
+
+
+@pytest.mark.parametrize("mode", ["mirror-only", "snapshotter"])
+def test_privileged_port(pytestconfig, mode):
+    """The agent has no privileges, and serves the chart's port, which other users cannot take."""
+    port = 477
+    with harness.container_disk(pytestconfig, 2) as disk, MemoryRegistry() as registry, Fleet(disk / "fleet", [registry]) as fleet:
+        image = registry.push("private/base:1", [Layer.of_files({"data": os.urandom(100_000)})])
+        login = f"{registry.host.replace(':', '_')}/{LOGIN['username']}:{LOGIN['password']}"
+        fleet.mirror_settings = {"serviceListen": f"0.0.0.0:{port}", "serviceRegistries": [registry.host]}
+        node = fleet.add(mirror_only=mode == "mirror-only")
+        node.settings["mirror"] |= fleet.mirror_settings
+        node.configure()
+
+        def check_service(name):
+            node.start("chunkd")
+            rig.until(60, "the service listens", lambda: rig.accepts(port))
+            mirror_service.copy(mirror_service.through(f"127.0.0.1:{port}", image), disk / name, "--src-creds", login)
+            assert mirror_service.has_layers(disk / name, image)
+
+        def check_closed():
+            with pytest.raises(ConnectionRefusedError):
+                socket.create_connection(("127.0.0.1", port), 5)
+            assert not mirror_service.can_be_taken(port)
+
+        node.kill("chunkd")
+        check_service("first")
+        node.kill("chunkd")
+        check_closed()
+        check_service("after-restart")
+        node.power_off()
+        node.sockets.mkdir()
+        shutil.chown(node.sockets, "chunkd")
+        node.power_on(with_agent=False)
+        check_closed()
+        check_service("after-boot")
+        assert "another user could take" not in node.log("chunkd")

@@ -65,7 +65,8 @@ mirror:
   # -- Loopback port of the mirror on mirror-only nodes. It is below 1024, since it receives registry passwords.
   port: 471
   # -- Use the mirror even on nodes where any user may listen on that port, as on kind. Such a user can collect the
-  # passwords of the registries in `chunkd.mirror.registries`, by default all.
+  # passwords of the registries in `chunkd.mirror.registries`, by default all. It also lets the Services lead to ports
+  # above 1023 that the node cannot reserve.
   acceptOpenPort: false
   # -- Create the node-local Service `chunkd-mirror`, through which programs in pods, such as CI jobs, pull from the
   # registries in `chunkd.mirror.serviceRegistries`. See docs/use/mirror.md.

@@ -95,6 +95,13 @@ package struct PodEnvironment: Sendable {
     /// The node's path of `nodeDirectory`, in the containers that mount the node's root at `/host` instead.
     package var nodeDirectoryOnHost: String? { self["HOST_DIR"].map { $0 + "/node" } }
 
+    /// The ports to which the chart's Services lead, if they are on.
+    package var hubPort: Int? { self["HUB_LISTEN_PORT"].flatMap { Int($0) } }
+    package var mirrorServicePort: Int? { self["MIRROR_LISTEN_PORT"].flatMap { Int($0) } }
+
+    /// Where the container `gate` or `relay` binds those ports for the agent.
+    package var portsSocket: String? { self["PORTS_SOCKET"] }
+
     // MARK: - For the agent
 
     /// Whether the node's systemd runs this agent in place of a pod.

@@ -103,6 +103,8 @@ package final class ServedPort: Sendable {
         do {
             let file = try channel.localAddress?.withSockAddr { try PortReservation.make($0, length: $1) }
             state.withLock { $0.reservation = file }
+        } catch let error as SystemError where error.errno == EACCES {
+            // No other user may bind the port either.
         } catch {
             logger.warning(
                 "another user could take the port while chunkd restarts",

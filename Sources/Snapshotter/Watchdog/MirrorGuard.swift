@@ -3,11 +3,9 @@ import LinuxSystem
 import Logging
 import MirrorPort
 
-/// Reserves the mirror's port for the agent, and performs what `MirrorWatch` decides.
+/// Performs what `MirrorWatch` decides.
 struct MirrorGuard {
     private let address: TCPAddress
-    private let agent: UInt32
-    private var reservation: File?
     /// Nil if containerd's hosts files are not generated.
     private let bypass: MirrorBypass?
     private let logger: Logger
@@ -18,22 +16,19 @@ struct MirrorGuard {
     private var written: Bool?
     private var writing: FailureLog
     private var ending: FailureLog
-    private var reserving: FailureLog
 
     init(_ address: TCPAddress, agent: UInt32, hostsDirectory: String?, containerd: String, logger: Logger) {
-        (self.address, self.agent, self.logger) = (address, agent, logger)
+        (self.address, self.logger) = (address, logger)
         self.containerd = ContainerdProcess(socket: containerd)
         bypass = hostsDirectory.map(MirrorBypass.init)
         probe = MirrorProbe(address, agent: agent)
         writing = FailureLog("cannot change containerd's hosts files", logger)
         ending = FailureLog("cannot end containerd's connections to the mirror's port", logger)
-        reserving = FailureLog("cannot reserve the mirror's port", logger)
     }
 
     mutating func run() -> Never {
         let start = ContinuousClock.now
         while true {
-            if reservation == nil { reserve() }
             let before = watch.condition
             watch.observe(probe.look(), now: .now - start)
             updateHosts()
@@ -41,13 +36,6 @@ struct MirrorGuard {
             if watch.condition != before { report() }
             usleep(UInt32(watch.pause / .microseconds(1)))
         }
-    }
-
-    /// chunkgate has a reservation only once the agent has run since the boot.
-    ///
-    /// A socket unit cannot replace this one: it would listen, and make containerd wait.
-    private mutating func reserve() {
-        do throws(SystemError) { reservation = try address.reserve(for: agent) } catch { reserving.failed(error) }
     }
 
     private mutating func updateHosts() {

@@ -31,7 +31,10 @@ package struct WatchdogCommand: ParsableCommand {
     @Option(help: "The mirror's address, if containerd uses it.")
     var mirror: String?
 
-    @Flag(help: "Only reserve the mirror's port, and end containerd's connections to it while it hangs.")
+    @Option(help: "A further address to reserve for chunkd's user. May be repeated.")
+    var reserve: [String] = []
+
+    @Flag(help: "Only reserve the ports, and end containerd's connections to the mirror while it hangs.")
     var onlyMirror = false
 
     @Option(help: "The directory of `chunkctl mirror derive --for-containerd`.")
@@ -60,6 +63,9 @@ package struct WatchdogCommand: ParsableCommand {
         if let mirror, TCPAddress(mirror) == nil {
             throw ValidationError("--mirror: expected IP:PORT or [IP]:PORT, found \(mirror)")
         }
+        if let wrong = reserve.first(where: { TCPAddress($0) == nil }) {
+            throw ValidationError("--reserve: expected IP:PORT or [IP]:PORT, found \(wrong)")
+        }
     }
 
     package func run() throws {
@@ -69,6 +75,9 @@ package struct WatchdogCommand: ParsableCommand {
         let log = try Log()
         log.bootstrap()
         let logger = log.logger("chunkwatch")
+        for address in ([mirror] + reserve).compactMap({ $0.flatMap { TCPAddress($0) } }) {
+            try PortGuard(address: address, agent: agentUid, logger: logger).start()
+        }
         if let address = mirror.flatMap({ TCPAddress($0) }) {
             try Thread.start("mirror") { [agentUid, hostsDir, containerd] in
                 var mirror = MirrorGuard(

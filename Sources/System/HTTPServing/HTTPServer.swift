@@ -21,7 +21,8 @@ package final class HTTPServer: Sendable {
     package static func start(
         host: String, port: Int, group: any EventLoopGroup, policy: ResponderPolicy,
         onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void, onShortage: @escaping @Sendable () -> Void,
-        prepare: (@Sendable (any Channel) throws -> Void)? = nil, dispatcher: any RequestDispatcher
+        prepare: (@Sendable (any Channel) throws -> Void)? = nil, dispatcher: any RequestDispatcher,
+        privileged: Listener.PrivilegedBind? = nil
     ) async throws -> HTTPServer {
         let connections = ServerConnections(
             limit: policy.maxConnections, isPerAddress: !policy.flow.displacesSlowClients, onLoss: onLoss)
@@ -29,7 +30,7 @@ package final class HTTPServer: Sendable {
         if let sendBuffer = policy.sendBuffer {
             bootstrap = bootstrap.childChannelOption(ChannelOptions.socketOption(.so_sndbuf), value: .init(sendBuffer))
         }
-        let channel = try await Listener.listen(bootstrap, host: host, port: port, group)
+        let channel = try await Listener.listen(bootstrap, host: host, port: port, group, privileged: privileged)
         return HTTPServer(channel: channel, connections: connections)
     }
 
@@ -38,11 +39,11 @@ package final class HTTPServer: Sendable {
         host: String, port: Int, group: any EventLoopGroup, policy: ResponderPolicy,
         onLoss: @escaping @Sendable (ServerConnections.Loss) -> Void = { _ in },
         onShortage: @escaping @Sendable () -> Void = {}, prepare: (@Sendable (any Channel) throws -> Void)? = nil,
-        respond: @escaping Respond
+        privileged: Listener.PrivilegedBind? = nil, respond: @escaping Respond
     ) async throws -> HTTPServer {
         try await start(
             host: host, port: port, group: group, policy: policy, onLoss: onLoss, onShortage: onShortage,
-            prepare: prepare, dispatcher: TaskDispatcher(respond: respond))
+            prepare: prepare, dispatcher: TaskDispatcher(respond: respond), privileged: privileged)
     }
 
     /// Serves on a bound socket, such as a Unix socket, and takes ownership of the descriptor.

@@ -16,6 +16,8 @@ package enum PortReservation {
         let file = File(owning: try retrying("socket") { socket(Int32(address.pointee.sa_family), type, 0) })
         if let user { try retrying("fchown") { fchown(file.descriptor, user, gid_t.max) } }
         try set(SO_REUSEPORT, 1, file)
+        // Early in a boot, the host does not have its addresses yet. The option applies to IPv6 too.
+        try retrying("setsockopt") { setsockopt(file.descriptor, Int32(IPPROTO_IP), IP_FREEBIND, [Int32(1)], 4) }
         // If a port's first socket has SO_REUSEADDR, Linux no longer checks the users of later ones that have it too.
         if bind(file.descriptor, address, socklen_t(length)) == 0 { return file }
         // This option lets bind(2) succeed in spite of connections that have ended. It is switched off after the bind,

@@ -32,6 +32,11 @@ import Testing
         }
     }
 
+    @Test func anAddressIsReservedBeforeTheHostHasIt() throws {
+        let later = try #require(TCPAddress("192.0.2.1:\(address.port)"))
+        #expect(PortReservation.isReservation(try later.reserve(for: geteuid())))
+    }
+
     @Test("a probe tells a closed port, another user's, a silent one and a serving one apart")
     func probe() throws {
         var (ours, other) = (MirrorProbe(address, agent: geteuid()), MirrorProbe(address, agent: geteuid() + 1))

@@ -5,6 +5,7 @@ import errno
 import json
 import os
 import random
+import re
 import shutil
 import socket
 import subprocess
@@ -13,8 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import rig
+from rig import mirror_service
 from rig.container_host import Host
 from rig.cri import TIMEOUT
+from rig.memory_registry import Layer
 
 from .scene import MEBIBYTE
 
@@ -87,6 +90,47 @@ def test_mirror_watchdog(scene, host):
         scene.check_start(host, image)
     finally:
         watchdog.stop()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("has_mirror", [False, True])
+def test_ports_of_the_services_are_reserved(scene, has_mirror):
+    """From the boot on, as chunkd-mirror.service does it. Until then, doctor names a program that has one."""
+    host = Host(scene.disk / f"services-{has_mirror}", scene.registry)
+    ports = [rig.free_port() for _ in range(1 + has_mirror)]
+    host.settings["hub"] = {"listen": f"127.0.0.1:{ports[0]}"}
+    if has_mirror:
+        host.settings["mirror"] = {"enabled": True, "registries": "*", "listen": f"127.0.0.1:{rig.free_port()}",
+                                   "serviceListen": f"0.0.0.0:{ports[1]}", "serviceRegistries": [scene.registry.host]}
+    host.config.write_text(json.dumps(host.settings))
+    with host, contextlib.ExitStack() as stack:
+        host.power_off()
+        host.power_on(with_agent=False)
+        assert all(map(mirror_service.can_be_taken, ports))
+        with socket.create_server(("0.0.0.0", ports[-1])):
+            report = subprocess.run(host.command("chunkctl", "doctor", "--config", host.config), capture_output=True, text=True,
+                                    timeout=TIMEOUT, check=False).stdout
+        assert re.search(rf"pid {os.getpid()}, user 0\) listens on \S+:{ports[-1]}", report), report
+        options = [*host.text("watch-options", "--for-host").split(), "--containerd", host.containerd.socket]
+        stack.callback(rig.Process(["setpriv", "--bounding-set=-all,+chown,+sys_ptrace,+dac_read_search",
+                                    *host.command("chunksnap", "watch", *options)], host.directory / "watchdog.log").stop)
+        rig.until(TIMEOUT, "the ports are reserved", lambda: not any(
+            mirror_service.can_be_taken(port, address) for port in ports for address in ("0.0.0.0", "127.0.0.1")))
+        assert not any(map(rig.accepts, ports))
+        host.start("chunkd")
+        rig.until(TIMEOUT, "the agent gets the ports", lambda: all(map(rig.accepts, ports)))
+
+
+@pytest.mark.long
+def test_layer_of_implied_directories_is_left_to_containerd(scene, host):
+    names = [f"{number}{'/d' * 29}/file" for number in range(3100)]
+    base = scene.base()
+    image = scene.image(base, Layer.of_files(dict.fromkeys(names, b"")))
+    host.containerd.pull(image)
+    with host.containerd.container(image) as container:
+        scene.check_files(container.root, [base])
+        assert all((container.root / name).is_file() for name in names[::100])
+    assert any("imply too many directories" in line for line in host.new_problems() + host.log("chunksnap").splitlines())
 
 
 @pytest.mark.skipif(os.environ.get("CHUNKD_ENGINE", "auto") != "auto", reason="it tests the default engine")

@@ -69,12 +69,42 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version }}
 {{- regexFind "[0-9]+$" ($metrics.address | default "0.0.0.0:4711") | required "chunkd.metrics.address must have a port: the probes need it" -}}
 {{- end -}}
 
+{{/*
+The port to which a Service leads. Argument: root, the configured port, and a privileged one. It receives credentials,
+so on the host's network it is below 1024, unless the node's watchdog reserves it from the boot on.
+*/}}
+{{- define "chunkd.servicePort" -}}
+{{- $is := fromYaml (include "chunkd.mode" .root) -}}
+{{- $isOpen := and $is.hostNetwork (ge (atoi .port) 1024) (not (or $is.isDefault $is.installsMirror)) -}}
+{{- if and $isOpen (not .root.Values.mirror.acceptOpenPort) }}{{ .privileged }}{{ else }}{{ .port }}{{ end -}}
+{{- end -}}
+
 {{- define "chunkd.hubPort" -}}
-{{- regexFind "[0-9]+$" (dig "hub" "listen" ":4715" .Values.chunkd) | required "hub.service needs a port in chunkd.hub.listen" -}}
+{{- $default := ternary ":475" ":4715" (not (empty (fromYaml (include "chunkd.mode" .)).hostNetwork)) -}}
+{{- $port := regexFind "[0-9]+$" (dig "hub" "listen" $default .Values.chunkd) | required "hub.service needs a port in chunkd.hub.listen" -}}
+{{- include "chunkd.servicePort" (dict "root" . "port" $port "privileged" "475") -}}
 {{- end -}}
 
 {{- define "chunkd.mirrorServicePort" -}}
-{{- regexFind "[0-9]+$" (dig "mirror" "serviceListen" ":4717" .Values.chunkd) | required "mirror.service needs a port in chunkd.mirror.serviceListen" -}}
+{{- $port := regexFind "[0-9]+$" (dig "mirror" "serviceListen" ":477" .Values.chunkd) | required "mirror.service needs a port in chunkd.mirror.serviceListen" -}}
+{{- $port = include "chunkd.servicePort" (dict "root" . "port" $port "privileged" "477") -}}
+{{- if and .Values.mirrorOnly (eq (atoi $port) (int .Values.mirror.port)) -}}
+{{- fail (printf "mirror.port is %s, which mirror.service needs: change it, or set another port below 1024 in chunkd.mirror.serviceListen" $port) -}}
+{{- end -}}
+{{- $port -}}
+{{- end -}}
+
+{{/* The variables of the agent's container, and of the one that binds the Services' ports for it. May be empty. */}}
+{{- define "chunkd.servicePortEnv" -}}
+{{- if or .Values.hub.service .Values.mirror.service -}}
+- {name: PORTS_SOCKET, value: /run/chunkd-doctor/ports.sock}
+{{- end }}
+{{- if .Values.hub.service }}
+- {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
+{{- end }}
+{{- if .Values.mirror.service }}
+- {name: MIRROR_LISTEN_PORT, value: {{ include "chunkd.mirrorServicePort" . | quote }}}
+{{- end }}
 {{- end -}}
 
 {{- define "chunkd.trustDomain" -}}
@@ -180,6 +210,7 @@ env:
   {{- end }}
   {{- if or .Values.hub.service .Values.mirror.service }}
   - {name: HUB_NODE_IP, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+  {{- include "chunkd.servicePortEnv" . | nindent 2 }}
   {{- end }}
   - {name: CHUNKD_CONFIG, value: /etc/chunkd/config.yaml}
   - {name: POD_UID, valueFrom: {fieldRef: {fieldPath: metadata.uid}}}

@@ -77,7 +77,7 @@ no /var/lib/containerd. Another mirror.containerdRoot turns this off.
 {{- end -}}
 {{- end -}}
 
-{{/* The container that owns the mirror's port and hosts entries. */}}
+{{/* The container that owns the mirror's port and hosts entries, and binds the mirror service's port for the agent. */}}
 {{- define "chunkd.relay" -}}
 name: relay
 command:
@@ -99,6 +99,9 @@ command:
   - --group={{ $.Values.agent.gid | int64 }}
   {{- end }}
 {{ include "chunkd.imageFields" . }}
+{{- with include "chunkd.servicePortEnv" . }}
+env: {{- nindent 2 . }}
+{{- end }}
 # Kubernetes gives capabilities only to root, which also owns the hosts directory.
 securityContext:
   {{- $rights := dict "runAsNonRoot" false "runAsUser" 0 "runAsGroup" 0 "capabilities" (dict "add" (list "NET_BIND_SERVICE")) }}

@@ -176,12 +176,7 @@ spec:
             {{- if not $isMirror }}
             - {name: TAG_FALLBACK_FILE, value: /etc/chunkd/preheat/tag-fallback}
             {{- end }}
-            {{- if .Values.hub.service }}
-            - {name: HUB_LISTEN_PORT, value: {{ include "chunkd.hubPort" . | quote }}}
-            {{- end }}
-            {{- if .Values.mirror.service }}
-            - {name: MIRROR_LISTEN_PORT, value: {{ include "chunkd.mirrorServicePort" . | quote }}}
-            {{- end }}
+            {{- with include "chunkd.servicePortEnv" . }}{{ nindent 12 . }}{{ end }}
             {{- with .Values.agent.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           {{- with and (not $isMirror) .Values.s3.secret }}
           # A missing Secret must not keep the agent from serving reads.

@@ -1,5 +1,7 @@
 import AgentTelemetry
+import ChartPrograms
 import Cluster
+import Concurrency
 import HTTPServing
 import ImageState
 import Images
@@ -45,9 +47,15 @@ final class LocalServer: Sendable {
         listen = { onShortage in
             try await HTTPServer.start(
                 host: address.host, port: address.port, group: EventLoops.pods, policy: policy,
-                onLoss: node.metrics.serving.losses(at: name), onShortage: onShortage,
+                onLoss: node.metrics.serving.losses(at: name), onShortage: onShortage, privileged: Self.privilegedBind,
                 respond: PlainDownloads(of: responder, node.metrics).respond)
         }
+    }
+
+    /// In the chart's pod, the container `gate` or `relay` binds the ports that need privileges.
+    private static var privilegedBind: Listener.PrivilegedBind? {
+        guard let path = PodEnvironment().portsSocket else { return nil }
+        return { address in try await OwnThread.run { try PortBinder.socket(boundTo: address, by: path) } }
     }
 
     func run(onShortage: @escaping @Sendable () -> Void) async {

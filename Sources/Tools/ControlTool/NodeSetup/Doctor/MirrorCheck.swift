@@ -38,16 +38,23 @@ enum MirrorCheck {
             "run chunkctl mirror install --certs-dir \(first)")
     }
 
-    /// Nil unless another user than the agent's listens on the mirror's port.
-    static func foreignListener(_ settings: AgentSettings) -> DoctorCheck? {
+    /// A failure for each port that receives credentials, and on which another user than the agent's listens.
+    static func foreignListeners(_ settings: AgentSettings) -> [DoctorCheck] {
         var agent = stat()
-        guard settings.mirror.enabled, stat(settings.stateDirectory + "/agent", &agent) == 0,
-            let owner = TCPAddress("\(settings.mirror.listen)").flatMap({ PortOwner(of: $0) }),
-            owner.uid != agent.st_uid
-        else { return nil }
-        return DoctorCheck(
-            name: "mirror port", status: .fail, found: "\(owner.program()) listens on \(settings.mirror.listen)",
-            advice: "stop it, or change mirror.listen; it may have received the credentials of pulls")
+        guard stat(settings.stateDirectory + "/agent", &agent) == 0 else { return [] }
+        func check(_ name: String, _ setting: String, _ address: String) -> DoctorCheck? {
+            guard let owner = TCPAddress(address).flatMap({ PortOwner(of: $0) }), owner.uid != agent.st_uid else {
+                return nil
+            }
+            return DoctorCheck(
+                name: name, status: .fail, found: "\(owner.program()) listens on \(address)",
+                advice: "stop it, or change \(setting); it may have received the credentials of pulls")
+        }
+        let mirror = settings.mirror.enabled ? check("mirror port", "mirror.listen", "\(settings.mirror.listen)") : nil
+        let services = ServicePort.all(settings).map { port in
+            port.addresses.compactMap { check("service port", port.setting, $0) }.first
+        }
+        return ([mirror] + services).compactMap { $0 }
     }
 
     /// Says on standard error whether this host's containerd reads `directory`, and which file shows that.

@@ -18,7 +18,7 @@ package enum NodeChecks {
         checks.append(groups(limit: maxGroups))
         checks.append(SocketChecks.gate(settings.gateSocket))
         if settings.snapshotter.enabled { checks.append(SocketChecks.snapshotter(settings.snapshotter.socket)) }
-        if let port = MirrorCheck.foreignListener(settings) { checks.append(port) }
+        checks += MirrorCheck.foreignListeners(settings)
         if let authorities = indexerAuthorities(in: "/etc/chunkd/indexers.pem") { checks.append(authorities) }
         if let indexers = distrustedIndexers(in: settings.stateDirectory) { checks.append(indexers) }
         return checks + StorageChecks.run(settings) + ContainerdCheck.run(settings)

@@ -23,6 +23,7 @@ struct ServeNodeCommand: AsyncParsableCommand {
     /// Returns only by an error.
     func run() async throws {
         let settings = try connection.settings()
+        try ServicePort.bindForAgent(settings)
         try await OwnThread.run { [root] in
             let checks = try NodeCheckRelay.listen()
             unlink(ProviderRelay.socketPath)

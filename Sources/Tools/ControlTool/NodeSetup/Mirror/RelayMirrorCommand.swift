@@ -45,6 +45,7 @@ struct RelayMirrorCommand: AsyncParsableCommand {
         DescriptorLimit.raise()
         // Also if the port is taken, since a predecessor may have been killed.
         defer { hosts?.restore() }
+        try ServicePort.bindForAgent(settings)
         let listener: File = try address.listen()
         let relay = MirrorRelay(to: to)
         try Thread.start("accept") { relay.serve(listener) }.detach()

@@ -18,9 +18,12 @@ struct WatchOptionsCommand: ParsableCommand {
 
     func run() throws {
         let settings = try connection.settings()
-        guard settings.mirror.enabled else { return try Console.write("") }
-        let ofHost = forHost ? " --only-mirror --agent-uid \(try Self.uid(of: settings.gate.agentUser))" : ""
-        try Console.write("--mirror \(settings.mirror.listen)" + ofHost)
+        var options = settings.mirror.enabled ? ["--mirror \(settings.mirror.listen)"] : []
+        options += ServicePort.all(settings).flatMap(\.addresses).map { "--reserve \($0)" }
+        if forHost, !options.isEmpty {
+            options.append("--only-mirror --agent-uid \(try Self.uid(of: settings.gate.agentUser))")
+        }
+        try Console.write(options.joined(separator: " "))
     }
 
     /// - Parameter user: a name, or `UID:GID`.
