@@ -33,11 +33,6 @@ def peak_bytes(pid: int) -> int:
     return int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) * 1024
 
 
-def with_cluster_store(programs: str) -> list[str]:
-    """A prefix for commands. By default, the programs of release 0.5.0 keep indexes in registries."""
-    return [] if programs == rig.PROGRAMS else ["env", "CHUNKD_INDEXER_STORE=cluster"]
-
-
 class Indexer:
     """Each start has an empty cache, as a new pod has."""
 
@@ -55,7 +50,7 @@ class Indexer:
             "cluster": identity("indexer") | {"caFile": f"{pki()}/ca.crt", "trustDomain": "test.local", "listen": self.address},
             "indexer": identity("signer", "--indexer")}))
         rig.run("chown", "-R", "chunkd", self.directory)
-        command = [*with_cluster_store(self.programs), f"{self.programs}/chunkd", "--role", "indexer", "--config", str(config)]
+        command = [f"{self.programs}/chunkd", "--role", "indexer", "--config", str(config)]
         self.process = rig.Process(command, self.directory / "indexer.log")
         rig.until(TIMEOUT, "the indexer starts", lambda: rig.accepts(int(self.address.split(":")[1])))
 
@@ -97,9 +92,6 @@ class Node(Host):
             super().__exit__(failure)
         finally:
             self.machine.kill()
-
-    def command(self, program: str, *arguments: object) -> list[str]:
-        return [*with_cluster_store(self.programs), *super().command(program, *arguments)]
 
     def binding_ports(self) -> list[str]:
         """A prefix for the agent, and for the program that binds the privileged ports of its services."""
