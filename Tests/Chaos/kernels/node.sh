@@ -40,10 +40,12 @@ start() {
     start_gate
     start_agent
 }
+# start_gate [OPTION…]
+# shellcheck disable=SC2120  # another file passes options
 start_gate() {
     # The guest has no systemd. With the variable, `auto` depends only on the kernel.
     # shellcheck disable=SC2046  # options are words
-    CHUNKGATE_DESCRIPTOR_STORE=1 chunkgate $(chunkctl gate-options) >>/t/gate.log 2>&1 &
+    CHUNKGATE_DESCRIPTOR_STORE=1 chunkgate $(chunkctl gate-options) "$@" >>/t/gate.log 2>&1 &
     gate=$!
 }
 start_agent() {

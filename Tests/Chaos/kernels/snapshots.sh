@@ -89,7 +89,9 @@ try_layers() {
 try_container_files() {
     step "a container's files have distinct and stable inode numbers on one device"
     configure_on_demand "gate: {engine: $1}" 'snapshotter: {enabled: true}'
-    start
+    # Without an authority of indexers, containerd would have to unpack the layers.
+    start_gate --indexers /t/pki/ca.crt
+    start_agent
     : >/t/snapshotter.log
     # shellcheck disable=SC2046  # options are words
     chunksnap $(chunkctl snapshot-options) --user 101:100 >>/t/snapshotter.log 2>&1 &
