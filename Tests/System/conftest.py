@@ -33,6 +33,7 @@ def pytest_addoption(parser):
     add("--mirror-only", action="store_true", help="histories: the node has no snapshotter")
     add("--contention", action="store_true", help="histories: add a disk that just fits, and a tenant with slow and huge images")
     add("--cluster", action="store_true", help="histories: add peers and holders, copied metadata, slow links, frozen agents, full disks")
+    add("--trouble", action="append", default=[], metavar="NAME", help="histories: with --cluster, only this trouble; repeatable")
     add("--first", type=int, default=0, metavar="N", help="hub_histories: begin with history N")
     add("--report", default="", metavar="REGEX", help="hub_histories: only differences whose kind matches, such as 'wrong bytes'")
     add("--isolated", action="store_true", help=argparse.SUPPRESS)

@@ -24,9 +24,11 @@ class Difference(enum.StrEnum):
 RACE = "race"
 # What each holder may keep.
 BUDGET_KIBIBYTES = 12 << 10
+# After this long, containerd would have downloaded a small image many times over.
+DOWNLOAD_SECONDS = 10
 
 
-@dataclass
+@dataclass(eq=False)
 class Pod:
     node: str
     name: str
@@ -38,6 +40,8 @@ class Pod:
     gets_layers: bool
     # The options of `copy`, if its image is one.
     copy: tuple[str, ...] | None = None
+    # Its pull had a token of its own instead of the repository's password.
+    has_token: bool = False
     is_pulling: bool = True
     has_image: bool = False
     is_running: bool = False
@@ -49,6 +53,12 @@ class Pod:
     is_slowed: bool = False
     # containerd may have unpacked its layers, or the indexer may have missed them.
     may_lack_index: bool = False
+    # Since its pull began, nothing has delayed downloads.
+    is_undisturbed: bool = True
+    # The node must have all of its image by now.
+    is_complete: bool = False
+    # At some time, no repository of the node's pulls served its image.
+    was_refused: bool = False
 
     @property
     def depends_on_sources(self):
@@ -73,9 +83,14 @@ class Facts:
         self.is_filled = False
         # The options of each name that `copy` has made.
         self.copies = {}
-        self.nodes, self.frozen, self.flooded = {FIRST_NODE}, set(), set()
+        self.nodes, self.frozen, self.flooded, self.paused = {FIRST_NODE}, set(), set(), set()
         # The KiB per second of all registries together, and the pod that was pulled or started last.
         self.limit, self.last_used = None, None
+
+    @property
+    def is_calm(self):
+        """Nothing delays a pull or a read."""
+        return not (self.held or self.frozen or self.flooded or self.limit)
 
     def is_possible(self, step):
         pod = self.pods.get(step.words[0]) if step.words else None
@@ -87,6 +102,8 @@ class Facts:
             case "copy":
                 # Junk must not replace a layer, nor a layer junk.
                 return step.words[0] in self.tags and repository_of(step.words[1]) not in map(repository_of, self.tags)
+            case "guess":
+                return repository_of(step.words[1]) not in map(repository_of, self.tags) and step.node not in self.flooded
             case "push":
                 return repository_of(step.words[0]) not in map(repository_of, self.copies)
             case "retained":
@@ -99,8 +116,16 @@ class Facts:
                 return is_private(step.words[0])
             case "cancel":
                 return bool(pod and pod.is_pulling)
+            case "expire":
+                return bool(pod and pod.has_token and not pod.is_pulling)
             case "start":
                 return bool(pod and pod.has_image and not pod.is_running)
+            case "replace":
+                return bool(pod and pod.has_image and pod.is_running)
+            case "pause" | "resume":
+                return step.node not in self.frozen
+            case "restart" if step.words[0] == "containerd":
+                return step.node not in self.flooded
             case "read" | "probe" | "stop":
                 return bool(pod and pod.is_running)
             case "remove":
@@ -125,6 +150,12 @@ class Facts:
                 self.lose(subject, Difference.DELETED_IMAGE)
             case "rotate":
                 self.lose(subject, Difference.REVOKED_CREDENTIALS)
+            case "expire":
+                self.pods[subject].loss = self.pods[subject].loss or Difference.REVOKED_CREDENTIALS
+            case "wait" if int(subject) >= DOWNLOAD_SECONDS:
+                for pod in self.pods.values():
+                    is_easy = pod.is_undisturbed and not (pod.loss or pod.build.kibibytes or self.shares_refused_layer(pod))
+                    pod.is_complete |= pod.has_image and is_easy
             case "share":
                 chain = self.tags[subject].chain
                 given = chain if "layers" in step.words else chain[:"base" in step.words]
@@ -154,6 +185,7 @@ class Facts:
         self.apply_to_nodes(step)
         self.race(self.has_rival)
         for pod in self.pods.values():
+            pod.was_refused |= bool(self.refusal(pod))
             if pod.is_pulling or pod.has_image:
                 self.delivered[pod.node] |= {
                     content_of(layer) for layer in pod.offered_layers
@@ -167,6 +199,10 @@ class Facts:
                 self.frozen.add(step.node)
             case ("thaw", _) | ("restart", ("agent", *_)):
                 self.frozen.discard(step.node)
+            case "pause", _:
+                self.paused.add(step.node)
+            case "resume", _:
+                self.paused.discard(step.node)
             case "flood", _:
                 self.flooded.add(step.node)
             case "unflood", _:
@@ -176,13 +212,14 @@ class Facts:
             case "unlimit", _:
                 self.limit = None
             case "release", ("all",):
-                self.limit, self.frozen = None, set()
-            case ("pull" | "start"), (name, *_):
+                self.limit, self.frozen, self.paused = None, set(), set()
+            case ("pull" | "start" | "replace"), (name, *_):
                 self.last_used = self.pods[name]
         for name, pod in self.pods.items():
             pod.had_full_disk |= pod.is_pulling and pod.node in self.flooded
+            pod.is_undisturbed &= self.is_calm and not self.paused and step.verb != "restart"
             pod.is_slowed |= step.verb == "limit" or (step.verb, step.words) == ("read", (name,))
-            pod.may_lack_index |= (step.verb in ("restart", "freeze", "flood") and step.node == pod.node
+            pod.may_lack_index |= (step.verb in ("restart", "freeze", "flood", "pause") and step.node == pod.node
                                    or pod.is_pulling and bool(self.held or self.frozen or self.flooded))
 
     def pods_on(self, node):
@@ -201,7 +238,8 @@ class Facts:
             loss = Difference.REVOKED_CREDENTIALS
         offers = [has_layers for other, (shared, has_layers) in self.shared.items()
                   if repository_of(other) == repository and shared == build]
-        return Pod(node, name, build, loss, gets_manifest=not loss or bool(offers), gets_layers=not loss or any(offers))
+        return Pod(node, name, build, loss, gets_manifest=not loss or bool(offers), gets_layers=not loss or any(offers),
+                   has_token="token" in options and is_private(repository))
 
     def race(self, is_affected):
         for pod in self.pods.values():
@@ -216,11 +254,15 @@ class Facts:
     def lose(self, repository, loss):
         self.race(lambda pod: repository_of(pod.name) == repository)
         for pod in self.pods.values():
-            if repository_of(pod.name) == repository:
+            if repository_of(pod.name) == repository and not (pod.has_token and loss == Difference.REVOKED_CREDENTIALS):
                 pod.loss = pod.loss or loss
 
     def end_pull(self, pod, has_succeeded):
         pod.is_pulling, pod.has_image = False, has_succeeded and not pod.has_raced
+
+    def end_repeated_pull(self, pod):
+        """The kubelet has pulled its image again, with the repository's current password."""
+        pod.loss, pod.has_token = self.repeated_pull_may_fail(pod), False
 
     def absent_layers(self, pod):
         """Those that no finished pull has brought, as the same blob or in the same chain."""
@@ -243,9 +285,14 @@ class Facts:
             return Difference.INTERRUPTED_PULL
         if self.held & set(self.absent_layers(pod)):
             return Difference.UNFINISHED_PULL
-        if pod.depends_on_sources and self.is_held(pod):
+        if (pod.depends_on_sources or self.shares_refused_layer(pod)) and self.is_held(pod) or pod.loss and pod.node in self.paused:
             return Difference.LAZY_READ
         return RACE if self.held and pod.has_raced or self.is_behind_held_pull(pod) else None
+
+    def pull_may_time_out(self, pod):
+        """It waits only so long for a layer that was refused before. The kubelet's retry must then succeed."""
+        is_valid = not (pod.loss or pod.build.is_false)
+        return Difference.LAZY_READ if is_valid and self.is_held(pod) and self.shares_refused_layer(pod) else None
 
     def pull_may_fail(self, pod):
         if pod.build.is_false:
@@ -254,7 +301,23 @@ class Facts:
             return Difference.FULL_DISK
         if not pod.gets_layers and self.absent_layers(pod):
             return Difference.UNFINISHED_PULL
+        if not pod.gets_layers and self.shares_refused_layer(pod):
+            return pod.loss
         return self.read_may_fail(pod) if pod.depends_on_sources else None
+
+    def shares_refused_layer(self, pod):
+        """Its pull then returns only once a source delivers."""
+        return any(other.was_refused and set(other.build.chain) & set(pod.build.chain)
+                   for other in self.pods_on(pod.node) if other is not pod)
+
+    def may_be_unlisted(self, pod):
+        """chunkd removes an image from containerd only if one of its layers has been refused."""
+        return pod.was_refused or self.shares_refused_layer(pod)
+
+    def repeated_pull_may_fail(self, pod):
+        if pod.build.is_false:
+            return Difference.FALSE_CONFIG
+        return None if (repository_of(pod.name), pod.build) in self.stored else Difference.DELETED_IMAGE
 
     def forbidden(self, pod):
         """The contents that it must not read: they are private, and no pull has brought them to its node."""
@@ -269,12 +332,20 @@ class Facts:
     def read_may_fail(self, pod):
         if pod.build.is_false:
             return Difference.FALSE_CONFIG
+        return self.refusal(pod)
+
+    def refusal(self, pod):
+        """Why the node may be unable to complete its image."""
         sources = [other for other in self.pods_on(pod.node) if other is pod or other.has_image and other.build == pod.build]
-        return pod.loss if all(source.loss for source in sources) else None
+        return pod.loss if all(source.loss and not source.is_complete for source in sources) else None
 
     def read_may_wait(self, pod, is_probe=False):
         """A slow link excuses a probe only if the pull could not foresee it."""
-        has_link_to_itself = not pod.is_slowed and not any(other.build.kibibytes for other in self.pods.values() if other is not pod)
+        pods = list(self.pods.values())
+        place = pods.index(pod)
+        # An earlier pod of the same image on another node needs no other data, whichever command it runs.
+        rivals = [other for other in pods[:place] if other.build != pod.build or other.node == pod.node] + pods[place + 1:]
+        has_link_to_itself = not pod.is_slowed and not any(other.build.kibibytes for other in rivals)
         is_slow = self.limit and not (is_probe and has_link_to_itself)
         is_agent_silent = pod.node in self.frozen or is_probe and self.frozen
         return Difference.LAZY_READ if self.is_held(pod) or is_slow or is_agent_silent else self.read_may_fail(pod)
@@ -286,7 +357,7 @@ class Facts:
     def must_be_retained(self, pod):
         """docs/use/retention.md: the image that was used last outranks all but those of running containers."""
         others = [other for other in self.pods.values() if other is not pod]
-        is_calm = not (self.held or self.frozen or self.flooded or self.limit)
+        is_calm = self.is_calm and not self.paused
         is_ordinary = not (pod.loss or pod.build.is_false or pod.may_lack_index or pod.node in HOLDERS)
         is_new = not any(set(other.build.chain) & set(pod.build.chain) for other in others)
         fits = pod.build.kibibytes + sum(other.build.kibibytes for other in others if other.is_running) <= BUDGET_KIBIBYTES / 2

@@ -1,6 +1,7 @@
 """The nodes of both runs, by the letters that histories use for them."""
 
 import contextlib
+import pwd
 import shutil
 
 import rig
@@ -15,6 +16,12 @@ class NodeDisk(SmallDisk):
     """All images of a history fit, until another program fills it."""
 
     SIZE = 512 << 20
+
+
+def start_watchdog(node):
+    """It looks after containerd's images, as on Kubernetes. It is not told of the mirror, which therefore stays in use."""
+    options = f"--run-dir={node.sockets}", f"--agent-uid={pwd.getpwnam('chunkd').pw_uid}", f"--containerd={node.containerd.socket}"
+    node.processes["watchdog"] = rig.Process(node.command("chunksnap", "watch", *options), node.directory / "watchdog.log")
 
 
 class Machines(contextlib.ExitStack):
@@ -60,7 +67,7 @@ class Cluster(Machines):
 
     def __init__(self, fleet, directory, options):
         super().__init__(fleet, directory, options)
-        self.mirror_only, self.nodes = options.mirror_only, {}
+        self.mirror_only, self.has_watchdogs, self.nodes = options.mirror_only, options.cluster, {}
         if options.cluster:
             fleet.cluster_settings["trustHolders"] = True
 
@@ -92,6 +99,8 @@ class Cluster(Machines):
             node.__enter__()
             self.fleet.await_members()
             node.containerd.pod()
+            if self.has_watchdogs:
+                start_watchdog(node)
         except rig.Failed:
             node.keep_logs()
             self.clear()

@@ -17,17 +17,17 @@ from rig.cri import TIMEOUT
 from .contention import EVICTION_PERCENT, KUBELET_SECONDS, is_delayed
 from .facts import RACE, Difference, Facts, Pod
 from .registries import Contents
-from .steps import HOLDERS, INDEX_REQUESTS, READS, Step
+from .steps import HOLDERS, INDEX_REQUESTS, READS, STARTS, Step, content_of
 
 # The containers get their shell from the host, so that images can be tiny.
 BUSYBOX = shutil.which("busybox")
 READ_ALL = ("/busybox", "sh", "-c", "/busybox sha256sum /data/*")
 HASH = ("/busybox", "sha256sum")
-# A probe reads the beginning of each file, as a program does at its start: the share that chunkd assumes without a trace.
+# A probe reads the beginning of each file, as a program does at its start: by default the share that chunkd assumes.
 # Kubernetes' default liveness probe allows it this long.
-PROBE_PERCENT, PROBE_SECONDS = 25, 30
+PROBE_PERCENT, PROBE_SECONDS = "25", 30
 PROBE = ("/busybox", "sh", "-eo", "pipefail", "-c",
-         f"for file in /data/*; do sum=$(/busybox head -c $(($(/busybox stat -c %s $file) * {PROBE_PERCENT} / 100)) $file"
+         "for file in /data/*; do sum=$(/busybox head -c $(($(/busybox stat -c %s $file) * $0 / 100)) $file"
          " | /busybox sha256sum); echo $sum $file; done")
 # After a freeze, an agent counts as down until it has connected again.
 RECONNECTION_SECONDS = 10
@@ -42,6 +42,10 @@ CONTENDED_GLANCE_SECONDS = 10
 REQUEST_SECONDS = 25
 # A page whose read has failed fails again for a second.
 FAILED_PAGE_SECONDS = 1.5
+# chunksnap stalls until containerd is up, but no longer than this.
+STALL_SECONDS = 10
+# The background downloads of a paused node.
+PAUSED_RATE = "10KiB/s"
 
 
 class Mismatch(Exception):
@@ -148,7 +152,7 @@ class Player:
     def perform(self, step):
         name = step.words[0] if step.words else None
         pod, containerd, future = self.facts.pods.get(name), self.containerds.get(step.node), None
-        if step.verb in ("cancel", "stop"):
+        if step.verb in ("cancel", "stop", "replace"):
             self.abandon(pod, ("pull",) if step.verb == "cancel" else READS)
         match step.verb:
             case "join":
@@ -159,11 +163,10 @@ class Player:
                 self.machines.disk(step.node).remove_filler()
             case "pull":
                 future = self.begin_pull(step)
-            case "start":
-                future = in_background(
-                    lambda: self.containers.update({name: containerd.run_reference(self.images[name], host_files=[BUSYBOX])}))
+            case "start" | "replace":
+                future = self.begin_start(name)
             case "read" | "probe":
-                command = READ_ALL if step.verb == "read" else PROBE
+                command = READ_ALL if step.verb == "read" else (*PROBE, *(step.words[1:] or [PROBE_PERCENT]))
                 future = containerd.begin("Runtime", "ExecSync", container_id=self.containers[name].name, cmd=command)
             case "stop":
                 future = in_background(lambda: containerd.end(self.containers.pop(name)))
@@ -181,7 +184,17 @@ class Player:
     def begin_pull(self, step):
         name, options = step.words[1], step.words[2:]
         image = {"image": self.contents.reference(name, "digest" in options)}
-        return self.containerds[step.node].begin("Image", "PullImage", image=image, auth=self.contents.login(name, options))
+        return self.containerds[step.node].begin("Image", "PullImage", image=image, auth=self.contents.login(name, options, step.words[0]))
+
+    def begin_start(self, name):
+        """As in a rolling update, an old container ends only after the new one has started."""
+        def start():
+            containerd, old = self.containerds[name[0]], self.containers.get(name)
+            self.containers[name] = containerd.run_reference(self.images[name], host_files=[BUSYBOX])
+            if old:
+                containerd.end(old)
+
+        return in_background(start)
 
     def abandon(self, pod, verbs):
         for operation in [each for each in self.open if each.pod is pod and each.step.verb in verbs]:
@@ -289,6 +302,8 @@ class Comparison(Player):
         self.nodes, self.record = machines.nodes, record
         # The nodes whose agents have got SIGSTOP.
         self.stopped = set()
+        # Those whose background downloads have been limited.
+        self.limited = set()
         # When each agent last got that or SIGCONT.
         self.thawed = collections.defaultdict(lambda: -RECONNECTION_SECONDS)
         # The verbs whose outcomes were equal, and the allowed differences that were seen.
@@ -298,17 +313,26 @@ class Comparison(Player):
         self.percent_left = None
 
     def takes(self, step):
-        return self.place in self.record.performed and super().takes(step)
+        # A restart of containerd fails its calls with any snapshotter.
+        breaks_calls = step.verb == "restart" and step.words[0] == "containerd" and self.open
+        return self.place in self.record.performed and not breaks_calls and super().takes(step)
 
     def perform(self, step):
         self.signal_agents(self.facts.frozen)
-        if step.verb == "restart":
+        self.limit_agents(self.facts.paused)
+        if step.verb == "restart" and step.words[0] == "containerd":
+            self.restart_containerd(step)
+        elif step.verb == "restart":
             self.restart(step.node, {"agent": "chunkd"}.get(step.words[0], step.words[0]), "killed" in step.words)
         if step.verb == "wait":
             # Deadlines are what this step tests.
             time.sleep(int(step.words[0]))
         if step.verb == "retained":
             self.check_retained(step)
+        if step.verb == "guess":
+            self.check_guess(step)
+        if step.verb == "replace":
+            self.check_refusal(step)
         if step.verb == "fill":
             self.fill(max(int(step.words[0]), self.least_percent))
         if step.verb in READS:
@@ -324,9 +348,107 @@ class Comparison(Player):
             self.thawed[node] = time.monotonic()
         self.stopped = set(frozen)
 
+    def limit_agents(self, paused):
+        for node in self.limited ^ paused:
+            self.nodes[node].text("limits", "--prefetch", PAUSED_RATE if node in paused else "none")
+        self.limited = set(paused)
+
     def clean_up(self):
         self.signal_agents(set())
+        # After a mismatch, the agent may be gone.
+        with contextlib.suppress(rig.Failed):
+            self.limit_agents(set())
         super().clean_up()
+
+    def listed(self, node):
+        """The IDs of the images that the kubelet would not pull."""
+        return {image.id for image in self.containerds[node].cri("Image", "ListImages").images}
+
+    def is_listed(self, name):
+        return self.images[name] in self.listed(name[0])
+
+    def restart_containerd(self, step):
+        node, containerd = self.nodes[step.node], self.containerds[step.node]
+        expected = {containerd.pause.config} | {self.images[name] for name, pod in self.facts.pods.items()
+                                                if pod.node == step.node and pod.has_image and not self.facts.may_be_unlisted(pod)}
+        containerd.channel.close()
+        containerd.process.stop()
+        chunksnap = node.processes["chunksnap"].pid if "stalled" in step.words else None
+        if chunksnap:
+            os.kill(chunksnap, signal.SIGSTOP)
+        started = in_background(containerd.start)
+        if chunksnap:
+            wait(STALL_SECONDS, started.done)
+            os.kill(chunksnap, signal.SIGCONT)
+        started.result()
+        try:
+            rig.until(self.patience, "containerd lists its images", lambda: expected <= self.listed(step.node))
+        except rig.Failed as error:
+            raise Mismatch("image is lost", self.place, f"`{step}` (step {self.place + 1}): {error}; "
+                           f"{len(expected - self.listed(step.node))} of {len(expected)} are missing") from None
+        self.tally["images after a restart"] += 1
+
+    def check_refusal(self, step):
+        """A replacement must not inherit a refusal. Either the old container can read everything, or the kubelet has to pull."""
+        name, containerd = step.words[0], self.containerds[step.node]
+        pod, end = self.facts.pods[name], time.monotonic() + self.patience
+        if not self.facts.refusal(pod) or not self.facts.is_calm or pod.build.is_false:
+            return
+        while not pod.is_complete and self.is_listed(name):
+            if time.monotonic() > end:
+                raise Mismatch("refused image stays", self.place, f"`{step}` (step {self.place + 1}): the old container cannot "
+                               f"read its files, and containerd still lists the image after {self.patience:.0f} s")
+            read = containerd.begin("Runtime", "ExecSync", container_id=self.containers[name].name, cmd=READ_ALL)
+            with contextlib.suppress(rig.Failed):
+                rig.until(end - time.monotonic(), "the read ends", lambda read=read: read.done() or not self.is_listed(name))
+            pod.is_complete = not (read.cancel() or read.exception() or read.result().exit_code)
+            time.sleep(0 if pod.is_complete else FAILED_PAGE_SECONDS)
+
+    def pull_again(self, operation):
+        """Follows a start whose image is no longer listed, as the kubelet does with `IfNotPresent`."""
+        name, pod = operation.step.words[0], operation.pod
+        if not self.facts.may_be_unlisted(pod):
+            raise Mismatch("image is lost", self.place, f"{operation} finds no image, although no registry has refused it")
+        self.open.remove(operation)
+        pod.is_running = False
+        if not self.facts.is_calm:
+            # The pull would wait for its source, so the pod stays pending.
+            self.tally[Difference.LAZY_READ] += 1
+            return
+        reference = self.contents.reference_of(pod)
+        pull = Operation(self.place, Step("pull", (name, pod.name, "digest")), pod, self.containerds[pod.node].begin(
+            "Image", "PullImage", image={"image": reference}, auth=self.contents.login(pod.name)))
+        if not wait(self.patience, pull.future.done):
+            pull.future.cancel()
+            raise Mismatch("pull waits", self.place, f"the pull for {operation} does not finish")
+        if error := pull.outcome().error:
+            self.allow(self.facts.repeated_pull_may_fail(pod), "pull fails", f"the pull for {operation} gives: {error}")
+            return
+        self.facts.end_repeated_pull(pod)
+        start = Operation(self.place, operation.step, pod, self.begin_start(name))
+        if not wait(self.patience, start.future.done):
+            raise Mismatch("start waits", self.place, f"{operation} does not finish after a new pull")
+        if error := start.outcome().error:
+            self.allow(pod.loss, "start fails", f"after a new pull, {operation} gives: {error}")
+            return
+        pod.is_running = True
+        self.tally["pulled again"] += 1
+
+    def check_guess(self, step):
+        """overlayfs refuses every native image, so the tenant reads nothing there."""
+        _, repository, layer = step.words
+        image, content = {"image": self.contents.push_checksums(repository, layer)}, content_of(layer)
+        pull = Operation(self.place, Step("pull", (f"{step.node}0", f"{repository}:1")), None,
+                         self.containerds[step.node].begin("Image", "PullImage", image=image, auth=self.contents.login(repository)))
+        wait(self.patience, pull.future.done)
+        if pull.future.cancel() or pull.outcome().error:
+            self.tally["refused guess"] += 1
+        elif not self.trespass(f"{step.node} guess {self.place}", pull.outcome().value, [content]):
+            self.tally["unreadable guess"] += 1
+        elif content in self.facts.public:
+            self.tally["guess of public data"] += 1
+        else:
+            raise Mismatch("leak", self.place, f"`{step}` (step {self.place + 1}): a pod reads {content} by its checksums alone")
 
     def check_retained(self, step):
         """The one rule that overlayfs cannot give, since it has no holders."""
@@ -387,6 +509,7 @@ class Comparison(Player):
         verb, excuse = operation.step.verb, None
         if verb == "pull":
             excuse = self.facts.pull_may_wait(operation.pod)
+            operation.excuse = operation.excuse or self.facts.pull_may_time_out(operation.pod)
         elif verb in READS:
             excuse = self.facts.read_may_wait(operation.pod, is_probe=verb == "probe")
             operation.excuse = operation.excuse or self.facts.read_may_fail(operation.pod)
@@ -424,26 +547,32 @@ class Comparison(Player):
 
     def check_secrecy(self, operation):
         """overlayfs has refused this pull, so the history has no read of it. Its owner would try one."""
-        forbidden, containerd = self.facts.forbidden(operation.pod), self.containerds[operation.step.node]
-        if not forbidden:
+        if not (forbidden := self.facts.forbidden(operation.pod)):
             return
-        try:
-            container = containerd.run_reference(operation.outcome().value, host_files=[BUSYBOX])
-        except rig.Failed:
-            return
-        reads = {content: containerd.begin("Runtime", "ExecSync", container_id=container.name, cmd=(*HASH, f"/data/{content}"))
-                 for content in sorted(forbidden)}
-        wait(TRESPASS_SECONDS, lambda: all(read.done() for read in reads.values()))
-        leaked = [content for content, read in reads.items() if read.done() and not read.exception() and not read.result().exit_code]
-        # A read that hangs would delay its removal, so that is left to the end.
-        self.containers[f"{operation.step.words[0]} refused"] = container
-        if leaked:
+        if leaked := self.trespass(f"{operation.step.words[0]} refused", operation.outcome().value, forbidden):
             raise Mismatch("leak", self.place, f"{operation} fails on overlayfs, and with chunkd its pod reads {', '.join(leaked)}")
         self.tally["unreadable copy"] += 1
+
+    def trespass(self, name, image, contents):
+        """Those of the contents that a container of the image can read. Its name begins with that of its node."""
+        containerd = self.containerds[name[0]]
+        try:
+            container = containerd.run_reference(image, host_files=[BUSYBOX])
+        except rig.Failed:
+            return []
+        reads = {content: containerd.begin("Runtime", "ExecSync", container_id=container.name, cmd=(*HASH, f"/data/{content}"))
+                 for content in sorted(contents)}
+        wait(TRESPASS_SECONDS, lambda: all(read.done() for read in reads.values()))
+        # A read that hangs would delay its removal, so that is left to the end.
+        self.containers[name] = container
+        return [content for content, read in reads.items() if read.done() and not read.exception() and not read.result().exit_code]
 
     def judge(self, operation):
         verb, pod, expected = operation.step.verb, operation.pod, self.record.outcomes.get(operation.place)
         if verb == "pull" and operation.outcome().error and self.repeats(operation):
+            return
+        if verb in STARTS and operation.outcome().error and not self.is_listed(operation.step.words[0]):
+            self.pull_again(operation)
             return
         found = self.close(operation)
         if verb in READS and found.error:
@@ -466,7 +595,7 @@ class Comparison(Player):
             self.tally[verb] += 1
 
     def repeats(self, operation):
-        """Begins a failed pull again, as the kubelet does, if a restart or the machine's slowness can be the cause."""
+        """Begins a failed pull again, as the kubelet does, if a restart, a held layer or the machine's slowness can be the cause."""
         is_reconnecting = operation.began < self.thawed[operation.step.node] + RECONNECTION_SECONDS
         if (operation.has_lost_agent or is_reconnecting) and "chunkd was not running when this pull began" in operation.outcome().error:
             operation.excuse = Difference.INTERRUPTED_PULL

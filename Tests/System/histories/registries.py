@@ -1,19 +1,24 @@
 """The registries of a history: three with its repositories, and another mirror in front of one of them."""
 
+import base64
 import collections
 import contextlib
 import functools
 import gzip
+import io
 import json
 import random
 import re
+import tarfile
+import tempfile
 import threading
 import time
 
+import rig
 from rig.container_host import index
 from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry
 
-from .steps import INDEX_REQUESTS, Build, is_private, repository_of, size_of
+from .steps import INDEX_REQUESTS, Build, content_of, is_private, repository_of, size_of
 
 FILE_BYTES = 40_000
 # A stalled download gets this much at once. Nodes read no more for a layer's key, or as a proof of access.
@@ -66,6 +71,12 @@ class Holds:
 
 
 class HoldingHandler(Handler):
+    def accepts(self, repository, login):
+        return not repository.startswith("private/") or login in {self.encoded_login(repository), *self.server.jobs.get(repository, ())}
+
+    def is_authorized(self, repository):
+        return self.accepts(repository, (self.headers["Authorization"] or "").removeprefix("Basic "))
+
     def do_GET(self):
         _, _, name = self.target()
         is_lookup = "/referrers/" in self.path or re.match("sha256-|lazy-", name)
@@ -104,7 +115,7 @@ class TokenHandler(HoldingHandler):
 
     def is_authorized(self, repository):
         scheme, _, token = (self.headers["Authorization"] or "").partition(" ")
-        return scheme == "Bearer" and (not repository.startswith("private/") or token == self.encoded_login(repository))
+        return scheme == "Bearer" and self.accepts(repository, token)
 
     def challenge(self, repository):
         scope = f',scope="repository:{repository}:pull"' if repository else ""
@@ -127,6 +138,8 @@ class TokenHandler(HoldingHandler):
 class HoldingRegistry(MemoryRegistry):
     def __init__(self, handler, holds, index_parts):
         self.holds, self.index_parts = holds, index_parts
+        # By repository, the encoded logins of the jobs whose tokens are valid.
+        self.jobs = {}
         super().__init__(handler)
 
 
@@ -168,11 +181,13 @@ class Contents:
         """overlayfs needs no indexes, and a limit would only make its run longer."""
         self.registries, self.salt, self.is_for_chunkd = registries, salt, is_for_chunkd
         self.rotations, self.tags, self.indexes = collections.Counter(), {}, {}
+        # The repository of each pod that has a token.
+        self.jobs = {}
 
     def clear(self):
         self.registries.holds.release_all()
         for registry in (*self.registries.by_name.values(), self.registries.mirror, self.registries.workshop):
-            for table in (registry.content, registry.passwords):
+            for table in (registry.content, registry.passwords, getattr(registry, "jobs", {})):
                 for path in [path for path in list(table) if f"/{self.salt}/" in path]:
                     del table[path]
 
@@ -213,10 +228,37 @@ class Contents:
     def password(self, repository, age=0):
         return f"secret-{repository}-{self.rotations[repository] - age}"
 
-    def login(self, name, options):
+    def login(self, name, options=(), pod=None):
+        """All jobs have the same user name, as GitLab's do."""
         if not is_private(name) or "anonymous" in options:
             return None
-        return LOGIN | {"password": self.password(repository_of(name), age="old-secret" in options)}
+        password = f"job-{pod}" if "token" in options else self.password(repository_of(name), age="old-secret" in options)
+        return LOGIN | {"password": password}
+
+    def set_token(self, pod, is_valid):
+        registry, path = self.locate(self.jobs[pod])
+        login = base64.b64encode("{username}:{password}".format(**self.login(self.jobs[pod], ["token"], pod)).encode()).decode()
+        registry.jobs[path] = registry.jobs.get(path, set()) - {login} | ({login} if is_valid else set())
+
+    def reference_of(self, pod):
+        """By digest, since its tag may have moved."""
+        registry, path = self.locate(repository_of(pod.name))
+        return f"{registry.host}/{path}@{self.build(pod.build)[0].manifest}"
+
+    def push_checksums(self, repository, layer):
+        """A native image that lists the chunks of the layer's large file, and has zeros for their data. Returns its reference."""
+        workshop, draft = self.registries.workshop, f"builds/{self.salt}/native-{content_of(layer)}"
+        with tempfile.TemporaryDirectory(dir=rig.WORK) as directory:
+            with tarfile.open(fileobj=io.BytesIO(self.layer(content_of(layer)).blob)) as archive:
+                archive.extract(f"data/{content_of(layer)}", directory)
+            rig.run(f"{rig.PROGRAMS}/chunkctl", "image", "build", directory, f"{workshop.host}/{draft}:1", "--plain-http",
+                    "--compression", "raw")
+        parts = workshop.content.pop(draft)
+        _, blob, _ = json.loads(parts["1"])["layers"]
+        registry, path = self.locate(repository)
+        registry.passwords[path] = self.password(repository)
+        registry.content[path] = parts | {blob["digest"]: bytes(blob["size"])}
+        return f"{registry.host}/{path}:1"
 
     def index_in(self, name):
         registry, path = self.locate(repository_of(name))
@@ -242,6 +284,11 @@ class Contents:
                 registry.content[path][subject.split(":")[1]] = blobs[image.manifest]
             case "copy":
                 self.copy(subject, step.words[1], step.words[2:])
+            case "pull" if "token" in step.words and is_private(step.words[1]):
+                self.jobs[subject] = repository_of(step.words[1])
+                self.set_token(subject, is_valid=True)
+            case "expire":
+                self.set_token(subject, is_valid=False)
             case "limit" if self.is_for_chunkd:
                 self.registries.holds.limit = int(subject) << 10
             case "unlimit":

@@ -2,7 +2,7 @@
 
 from .steps import FIRST_NODE, INDEX_REQUESTS, READS, Step, content_of, repository_of
 
-OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed", "base")
+OPTIONS = ("indexed", "rebuilt", "index", "layers", "digest", "killed", "base", "token", "stalled")
 HOLDS = ("hold", "stall", "throttle")
 
 
@@ -25,7 +25,7 @@ def simpler(history):
     """The largest cuts come first, because each attempt takes seconds."""
     for verbs in (("restart",), ("fill",), HOLDS, ("share", "unshare"), ("start", "read", "stop"), ("rotate", "delete"),
                   ("cancel", "remove"), ("freeze", "thaw"), ("wait",), ("flood", "unflood"), ("limit", "unlimit"), ("copy",),
-                  ("probe",), ("retained",), ("join",)):
+                  ("probe",), ("retained",), ("join",), ("pause", "resume"), ("expire",), ("replace",), ("guess",)):
         yield [step for step in history if step.verb not in verbs]
     for verb in ("pull", None):
         for place in reversed(range(len(history))):
@@ -72,8 +72,10 @@ def matters(step, before, history):
         case "pull":
             return any_step(before, ["push"], step.words[1]) or any(
                 other.verb == "copy" and other.words[1] == step.words[1] for other in before)
-        case "thaw" | "unflood" | "unlimit":
-            return any_step(before, [{"thaw": "freeze", "unflood": "flood", "unlimit": "limit"}[step.verb]], subject)
+        case "thaw" | "unflood" | "unlimit" | "resume":
+            return any_step(before, [{"thaw": "freeze", "unflood": "flood", "unlimit": "limit", "resume": "pause"}[step.verb]], subject)
+        case "guess":
+            return any(step.words[2] in layers_of(other) for other in before)
         case "delete" | "rotate":
             return subject in map(repository_of, pulled)
         case "unshare":
@@ -81,9 +83,9 @@ def matters(step, before, history):
         case verb if verb in HOLDS:
             return subject in INDEX_REQUESTS or any(subject in layers_of(other) for other in history)
         case "release":
-            return any_step(before, (*HOLDS, "freeze", "limit")) if subject == "all" else any_step(before, HOLDS, subject)
-        case verb if verb in (*READS, "stop"):
+            return any_step(before, (*HOLDS, "freeze", "limit", "pause")) if subject == "all" else any_step(before, HOLDS, subject)
+        case verb if verb in (*READS, "stop", "replace"):
             return any_step(before, ["start"], subject)
-        case "cancel" | "start" | "remove" | "retained":
+        case "cancel" | "expire" | "start" | "remove" | "retained":
             return any_step(before, ["pull"], subject)
     return True

@@ -11,13 +11,14 @@ LAYER = r"[a-z]\d*(-\d+x\d+)?(\.(zstd|gzip9|false))?"
 FIRST_NODE, HOLDERS = "p", ("r", "s")
 NODE = "[p-s]"
 POD = rf"{NODE}\d+"
-READS = ("read", "probe")
+STARTS, READS = ("start", "replace"), ("read", "probe")
 # What the registry can hold besides a layer: the search for a lazy index, and the download of one.
 INDEX_REQUESTS = ("lookups", "indexes")
 DOWNLOAD = f"({LAYER}|{'|'.join(INDEX_REQUESTS)})"
 GRAMMAR = {
     "push": rf"{NAME} {LAYER}(,{LAYER})*( indexed)?( rebuilt)?",
     "copy": rf"{NAME} {NAME}( index)?( base)?",
+    "guess": rf"{NODE} {REPOSITORY} {LAYER}",
     "delete": REPOSITORY,
     "rotate": REPOSITORY,
     "share": rf"(?=mirrored/){NAME}( index)?( layers| base)?",
@@ -26,12 +27,13 @@ GRAMMAR = {
     "stall": LAYER,
     "throttle": LAYER,
     "release": f"({DOWNLOAD}|all)",
-    "pull": rf"{POD} {NAME}( digest)?( old-secret| anonymous)?",
-    **dict.fromkeys(("cancel", "start", *READS, "stop", "remove", "retained"), POD),
+    "pull": rf"{POD} {NAME}( digest)?( old-secret| anonymous| token)?",
+    **dict.fromkeys(("cancel", "expire", *STARTS, "read", "stop", "remove", "retained"), POD),
+    "probe": rf"{POD}( [1-9]\d?| 100)?",
     "collect": "",
     "fill": r"\d\d?",
-    "restart": f"(agent|chunksnap)( killed)?( {NODE})?",
-    **dict.fromkeys(("join", "freeze", "thaw", "unflood"), NODE),
+    "restart": f"((agent|chunksnap)( killed)?|containerd( stalled)?)( {NODE})?",
+    **dict.fromkeys(("join", "freeze", "thaw", "unflood", "pause", "resume"), NODE),
     "flood": rf"{NODE} \d+",
     "limit": r"[1-9]\d*",
     "unlimit": "",

@@ -21,7 +21,7 @@ from .players import Comparison, MirrorComparison, Mismatch, NoReference, Refere
 from .registries import Registries
 from .second_tenant import generate_contended
 from .shrinker import shrink, tidy
-from .troubles import generate_troubled
+from .troubles import TROUBLES, generate_troubled
 
 
 class OutOfTime(Exception):
@@ -132,6 +132,8 @@ def bench(pytestconfig):
     options = pytestconfig.option
     if options.cluster and (options.contention or options.mirror_only):
         raise pytest.UsageError("--cluster excludes --contention and --mirror-only")
+    if options.trouble and not (options.cluster and set(options.trouble) <= set(TROUBLES)):
+        raise pytest.UsageError(f"--trouble needs --cluster, and one of: {', '.join(TROUBLES)}")
     with harness.container_disk(pytestconfig, 6 if options.cluster else 4) as directory, Registries() as registries:
         fleet = Fleet(directory / "nodes", list(registries.by_name.values()))
         fleet.indexer.directory = directory / "indexer"
@@ -153,7 +155,8 @@ def test_generated(bench, pytestconfig):
     """Seeds are consecutive, so any history can be the first of another run."""
     options, failures = pytestconfig.option, []
     for seed in harness.history_numbers(options, rig.SEED, 10):
-        history = (generate_contended if options.contention else generate_troubled if options.cluster else generate)(seed)
+        usual = generate_contended if options.contention else generate
+        history = generate_troubled(seed, options.trouble) if options.cluster else usual(seed)
         if found := failure(bench, f"CHUNKD_TEST_SEED={seed}", history, options):
             failures.append(found)
             if not options.keep_going:

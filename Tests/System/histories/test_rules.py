@@ -18,7 +18,7 @@ from .troubles import generate_troubled
 
 HISTORIES = [generate(seed) for seed in range(300)]
 CONTENDED = [generate_contended(seed) for seed in range(100)]
-TROUBLED = [generate_troubled(seed) for seed in range(600)]
+TROUBLED = [generate_troubled(seed) for seed in range(1500)]
 
 
 @pytest.fixture(scope="module")
@@ -56,10 +56,15 @@ class GeneratorTests(unittest.TestCase):
         for history in [*HISTORIES, *steps.regressions().values()]:
             self.assertNotRegex(steps.text(history), r"fill |\dx\d")
 
+    def test_only_clusters_have_steps_that_need_the_watchdog(self):
+        for history in [*HISTORIES, *CONTENDED, *steps.regressions().values()]:
+            self.assertNotRegex(steps.text(history), "replace |restart containerd")
+
     def test_each_trouble_meets_the_other_steps(self):
         pairs = {pair for history in TROUBLED for pair in itertools.product({step.verb for step in history}, repeat=2)}
         others = set(steps.GRAMMAR) - {"fill", "throttle"}
-        self.assertEqual(set(), set(itertools.product(("copy", "probe", "freeze", "flood", "retained"), others)) - pairs)
+        troubles = "copy", "probe", "freeze", "flood", "retained", "replace", "expire", "guess"
+        self.assertEqual(set(), set(itertools.product(troubles, others)) - pairs)
 
     def test_the_images_fit_on_the_small_disk(self):
         peaks = []
@@ -124,6 +129,37 @@ class DifferenceTests(unittest.TestCase):
                                  (f"{rotated}; pull p2 plain/private:1 old-secret", Difference.REVOKED_CREDENTIALS)):
             facts = after(history)
             self.assertEqual(allowed, facts.read_may_fail(facts.pods["p1"]), history)
+
+    def test_a_refusal_excuses_nothing_after_the_time_of_a_download(self):
+        for before, allowed in (("wait 12", None), ("wait 3", Difference.REVOKED_CREDENTIALS),
+                                ("pause p; wait 12", Difference.REVOKED_CREDENTIALS), ("stall a; wait 12", Difference.REVOKED_CREDENTIALS)):
+            facts = after(f"push plain/private:1 a; pull p1 plain/private:1; {before}; rotate plain/private")
+            self.assertEqual(allowed, facts.read_may_fail(facts.pods["p1"]), before)
+
+    def test_a_new_pull_ends_a_refusal_unless_the_image_is_deleted(self):
+        for change, allowed in (("rotate", None), ("delete", Difference.DELETED_IMAGE)):
+            facts = after(f"push plain/private:1 a; pull p1 plain/private:1; {change} plain/private")
+            self.assertEqual(allowed, facts.repeated_pull_may_fail(facts.pods["p1"]), change)
+            facts.end_repeated_pull(facts.pods["p1"])
+            self.assertEqual(allowed, facts.read_may_fail(facts.pods["p1"]), change)
+
+    def test_only_a_refusal_lets_an_image_leave_the_list(self):
+        pulls = "push plain/private:1 a; pull p1 plain/private:1; push plain/other:1 b; pull p2 plain/other:1"
+        for trouble, is_allowed in (("rotate plain/private", True), ("delete plain/private", True), ("delete plain/other", False),
+                                    ("stall a", False), ("flood p 6", False), ("freeze p", False), ("restart containerd stalled", False)):
+            facts = after(f"{pulls}; {trouble}")
+            self.assertEqual(is_allowed, facts.may_be_unlisted(facts.pods["p1"]), trouble)
+
+    def test_a_job_depends_only_on_its_own_token(self):
+        jobs = "push plain/private:1 a; pull p1 plain/private:1 token; pull p2 plain/private:1 token"
+        for ending, allowed in (("expire p2", None), ("expire p2; rotate plain/private", None),
+                                ("expire p2; expire p1", Difference.REVOKED_CREDENTIALS)):
+            facts = after(f"{jobs}; {ending}")
+            self.assertEqual(allowed, facts.read_may_fail(facts.pods["p1"]), ending)
+
+    def test_another_command_on_another_node_does_not_excuse_a_probe(self):
+        facts = after("join q; push plain/app:1 l1-9000x1; pull q1 plain/app:1; start q1; probe q1 1; limit 240; pull p2 plain/app:1")
+        self.assertIsNone(facts.read_may_wait(facts.pods["p2"], is_probe=True))
 
     def test_a_pull_may_wait_only_for_its_own_layers(self):
         facts = after("push plain/large:1 a,b; push plain/small:1 a,c; hold b; pull p1 plain/large:1")

@@ -12,6 +12,11 @@ TROUBLES = {
     "frozen agent": {"freeze": 12},
     "full disk": {"flood": 12, "unflood": 2, "deploy_large": 4},
     "full holders": {"roll_out": 8, "restart_holders": 10},
+    "rotation": {"refuse_early": 16, "refuse_late": 4, "replace": 3},
+    "jobs": {"run_jobs": 16},
+    "commands": {"run_commands": 16},
+    "stalled chunksnap": {"restart_containerd": 10},
+    "checksums": {"guess": 12},
 }
 # KiB per second. The first makes a download of the largest layer take over a minute and a half.
 SLOW, MODERATE = 240, 3000
@@ -24,28 +29,36 @@ FLOOD_LEVELS = (6, 6, 6, 100)
 WAITS = (35, 35, 35, 12)
 # One copy of this many images exceeds both budgets.
 BUILDS_THAT_FILL, BUILD_LAYER = 13, "2000x1"
+# A layer that a paused node does not complete, and one that takes twice a probe's time on the slow link.
+INCOMPLETE_LAYER, SERVER_LAYER = "8000x1", "16000x1"
+# The short jobs beside a long one.
+JOB_COUNTS = (2, 5, 5, 5, 18)
+# Files of one chunk and of several.
+SECRET_LAYERS = ("184x1", "184x1", "2000x1")
 
 
-def generate_troubled(seed):
-    return TroubledGenerator(random.Random(seed)).history()
+def generate_troubled(seed, troubles=()):
+    return TroubledGenerator(random.Random(seed), troubles).history()
 
 
 class TroubledGenerator(Generator):
     moves = MOVES | {move: weight for moves in TROUBLES.values() for move, weight in moves.items()}
 
-    def __init__(self, source):
+    def __init__(self, source, troubles):
         super().__init__(source)
-        self.troubles = source.sample(list(TROUBLES), source.choice((1, 1, 2, 2, 3)))
+        self.troubles = troubles or source.sample(list(TROUBLES), source.choice((1, 1, 2, 2, 3)))
         self.nodes, self.frozen, self.flooded, self.rate = [FIRST_NODE], None, [], None
         self.large_count, self.build_count, self.has_waited = 0, 0, False
+        # The long moves that the history has had. It gets each only once.
+        self.made = set()
         # A lazy start matters to these troubles only while its image is incomplete.
         self.odds["large"] = 0.8 if {"slow link", "frozen agent", "full disk"} & set(self.troubles) else 0
-        if "copies" in self.troubles:
+        if {"copies", "checksums"} & set(self.troubles):
             self.odds["private"] = source.choice((0.7, 1, 1))
         self.odds["slow"] /= 2
 
     def history(self):
-        others = ["q"] * self.chance(0.9 if "copies" in self.troubles else 0.4)
+        others = ["q"] * self.chance(1 if "commands" in self.troubles else 0.9 if "copies" in self.troubles else 0.4)
         others += HOLDERS if "full holders" in self.troubles else HOLDERS[:1] * self.chance(0.3)
         for node in others:
             self.nodes.append(node)
@@ -90,7 +103,7 @@ class TroubledGenerator(Generator):
         self.deploy_large() if self.large_count < MOST_LARGE_LAYERS and self.chance("large") else super().deploy()
 
     def deploy_large(self):
-        if self.large_count == MOST_LARGE_LAYERS:
+        if self.large_count >= MOST_LARGE_LAYERS:
             return
         self.speed_up()
         self.large_count += 1
@@ -183,6 +196,106 @@ class TroubledGenerator(Generator):
     def restart(self):
         super().restart()
         self.lines[-1] += f" {self.busy_node()}"
+
+    def begins(self, move):
+        """Whether this long move is made now. It begins with the registries at their full speed."""
+        if move in self.made or self.frozen:
+            return False
+        self.made.add(move)
+        self.unlimit()
+        while self.held:
+            self.release()
+        return True
+
+    def private_name(self):
+        return self.new_name().replace("/public", "/private")
+
+    def deploy_incomplete(self, name, size, node, secret=""):
+        """Its pod runs, and its node has little of its image."""
+        self.large_count += 1
+        pod, build = self.new_pod([node]), Build((*self.new_layers(self.random.randint(0, 1)), f"l{self.large_count}-{size}"))
+        self.tags.pop(name, None)
+        self.tags[name], self.pods[pod] = build, (name, build)
+        self.add("pause", node)
+        self.add("push", name, ",".join(build.layers), "indexed")
+        self.add("pull", pod, name, secret)
+        self.start(pod)
+        return pod
+
+    def refuse(self, name):
+        self.add("rotate" if self.chance(0.75) else "delete", repository_of(name))
+
+    def refuse_early(self):
+        """A pod loses its password or its image during the download, and is replaced."""
+        if self.begins("refuse_early"):
+            pod = self.deploy_incomplete(name := self.private_name(), INCOMPLETE_LAYER, self.busy_node())
+            self.refuse(name)
+            if self.chance(0.5):
+                self.add("resume", pod[0])
+            self.make_moves(self.random.randint(0, 1))
+            self.add("replace", pod)
+            self.read(pod)
+            self.add("resume", pod[0])
+
+    def refuse_late(self):
+        """The same after the time that a download takes."""
+        if self.begins("refuse_late"):
+            self.publish(name := self.private_name(), Build(self.new_layers(self.random.randint(1, 2))))
+            self.add("wait 12")
+            self.refuse(name)
+            self.read(list(self.pods)[-1])
+
+    def replace(self):
+        if self.running:
+            self.add("replace", pod := self.recent(self.running))
+            self.read(pod)
+
+    def run_jobs(self):
+        """Short jobs come and go beside a long one. They pull its image, or another from its repository."""
+        if not self.begins("run_jobs"):
+            return
+        long = self.deploy_incomplete(name := self.private_name(), INCOMPLETE_LAYER, node := self.busy_node(), "token")
+        if self.chance(0.3):
+            self.add("push", name := f"{repository_of(name)}:3", *self.new_layers(1), "indexed" * self.chance("indexed"))
+        jobs, overlap = [], self.chance(0.5)
+        for _ in range(self.random.choice(JOB_COUNTS)):
+            jobs.append(self.new_pod([node]))
+            self.add("pull", jobs[-1], name, "token")
+            if not overlap:
+                self.add("expire", jobs.pop())
+        for job in jobs:
+            self.add("expire", job)
+        self.make_moves(self.random.randint(0, 1))
+        self.read(long)
+        self.add("resume", node)
+
+    def run_commands(self):
+        """One image serves a job that reads little, and then, on another node and over a slow link, a server that reads much."""
+        if not self.begins("run_commands"):
+            return
+        first, second = self.random.sample(self.nodes[:2], 2)
+        job = self.deploy_incomplete(name := self.new_name(), SERVER_LAYER, first)
+        self.add("probe", job, "1")
+        # Nodes that pull within ten seconds measure their sources with the same chunks, which the first would then have.
+        self.add("wait 12")
+        self.add("limit", str(SLOW))
+        self.add("pull", server := self.new_pod([second]), name)
+        self.pods[server] = self.pods[job]
+        self.start(server)
+        self.add("probe", server, self.random.choice(("75", "100", "100")))
+        self.add("unlimit")
+        self.add("resume", first)
+
+    def restart_containerd(self):
+        self.add("restart containerd", "stalled" * self.chance(0.8), self.busy_node())
+
+    def guess(self):
+        """A tenant knows the checksums of a file that a pod has read, and mostly runs on that pod's node."""
+        layer = f"k{len(self.lines)}-{self.random.choice(SECRET_LAYERS)}"
+        self.publish(self.new_name(), Build((*self.new_layers(self.random.randint(0, 1)), layer)))
+        self.read(victim := list(self.pods)[-1])
+        repository = f"{self.random.choice(('plain', 'tokens'))}/{'private-' * self.chance(0.5)}guess-{len(self.lines)}"
+        self.add("guess", victim[0] if self.chance(0.8) else self.random.choice(self.nodes), repository, layer)
 
     def roll_out(self, count=None):
         """New builds of different services, which the other moves leave alone."""
