@@ -157,6 +157,7 @@ TEST = [
     Job("many-images", 40, "Tests/Chaos/many-images --images 100", ROOT),
     Job("monitoring", 45, f"{PYTEST}/monitoring", ROOT),
     Job("tenants", 35, f"{PYTEST}/tenants/test_mislabelled.py Tests/System/tenants/test_native_removal.py --rounds 2", ROOT),
+    Job("checksums", 40, f"{PYTEST}/tenants/test_checksums.py", ROOT),
     Job("sources", 190, f"{PYTEST}/tenants/test_sources.py", ROOT, waits=True),
     Job("agent-outages-2.1", 180, f"{PYTEST}/agent_outages", ROOT, waits=True),
     Job("layers", 200, f"{PYTEST}/layers", ROOT),
@@ -224,6 +225,7 @@ LONG = [
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-plain-host", 20, f"{PYTEST}/layers/test_plain_host.py -m long", ROOT),
     Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
+    Job("layers-reservations", 30, f"{PYTEST}/layers/test_reservations.py -m long", ROOT, after=(tools("docker"),)),
     Job("layers-deep", 60, f"{PYTEST}/layers/test_inode_numbers.py -m long", ROOT),
     *(Job(f"layers-containerd-start-{version}", 60, f"{PYTEST}/layers/test_containerd_start.py -m long --containerd {version}", ROOT)
       for version in CONTAINERDS),
