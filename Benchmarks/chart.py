@@ -41,13 +41,13 @@ def chart() -> str:
         for x, row in zip(COLUMNS, starts, strict=True):
             elements += bars(x, y, row, names, longest)
         y += 58
-    traffic = {"Download of a rebuilt layer": rows.REBUILT, "A month's registry traffic": rows.MONTH}
+    traffic = {"A rebuilt layer, with a pipeline's index": rows.REBUILT, "A month's registry traffic": rows.MONTH}
     if traffic := {title: row for title, row in traffic.items() if row.values()}:
         for x, (title, row) in zip(COLUMNS, traffic.items(), strict=False):
             elements.append(text(x, y + 18, title, 14, weight="bold"))
             elements += bars(x, y + 32, row, {"chunkd": "chunkd", "baseline": "containerd"}, max(row.median(), row.median("baseline")))
         y += 74
-    note = "Shorter is better. Each image has its own scale. All nodes share one machine."
+    note = "Shorter is better. Each image has its own scale. All nodes share one machine. The starts use the fanotify engine."
     height = y + 30
     head = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"',

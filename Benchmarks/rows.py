@@ -32,6 +32,11 @@ def section(name: str) -> dict[str, Any]:
     return {} if refusal(name) else stored(name)
 
 
+def release(name: str) -> str:
+    """The version of chunkd that a section has measured."""
+    return str(section(name)["chunkd"]).partition(" at ")[0].removeprefix("chunkd ")
+
+
 @dataclass(frozen=True)
 class Unit:
     name: str
@@ -72,7 +77,7 @@ class Row:
         return self.median() / self.median("baseline") if self.values() and self.values("baseline") else None
 
     def release(self) -> str:
-        return str(section(self.section)["chunkd"]).partition(" at ")[0].removeprefix("chunkd ")
+        return release(self.section)
 
 
 @dataclass(frozen=True)
@@ -143,7 +148,8 @@ def beside_best_rival(title: str, name: str, sample: str, key: str = "seconds", 
 
 
 MONTH = history("Registry traffic for a month of {builds}", "fleet")
-REBUILT = Row("Download of a rebuilt layer with the same libraries", "costs", "rebuilt", "received_bytes", MIB, "containerd")
+REBUILT = Row("Download of a rebuilt layer with the same libraries and a pipeline's index", "costs", "rebuilt", "received_bytes", MIB,
+              "containerd")
 TRAFFIC = [
     MONTH,
     history("That month in mirror-only mode, {builds}", "fleet-mirror"),
@@ -152,7 +158,7 @@ TRAFFIC = [
             key="copies", unit=COPIES),
     Row("Eight nodes start Node.js at once, without an index", "eight-nodes", "unindexed", "copies", COPIES, "containerd"),
     REBUILT,
-    Row("Download of a layer with patch releases of eight wheels", "deltas", "wheels-patched", "copies", COPIES, "containerd"),
+    Row("Download of an indexed layer with patch releases of eight wheels", "deltas", "wheels-patched", "copies", COPIES, "containerd"),
 ]
 
 MODEL_SIZES = {"model-90mb": "90 MB", "model-20gb": "20 GB"}

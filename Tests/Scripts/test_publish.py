@@ -76,7 +76,7 @@ class Publish(unittest.TestCase):
         self.assertIn("| Later node | First node, index and trace | First node, no index |", text)
         self.assertIn("| Later node: PyTorch with CUDA, 1,024 MiB | 20.00 s | 100.00 s | 60.00 s | 67% less | 1 | 9.0.0 |", text)
         self.assertIn("| First node: PyTorch with CUDA, 1,024 MiB | 30.00 s | 100.00 s | 60.00 s | 50% less | 2 | 9.0.0 |", text)
-        self.assertIn("starts in 20.00 s** once another node has it. The first node takes 30.00 s.", text)
+        self.assertIn("starts in 20.00 s** once a peer has it and it is indexed. The first node takes 30.00 s.", text)
 
     def test_a_row_names_the_samples_and_release_of_each_engine(self) -> None:
         self.forget()
@@ -99,7 +99,7 @@ class Publish(unittest.TestCase):
         self.forget()
         roles = {f"{role}_cpu_seconds": 1 for role in ("agent", "gate", "peers", "indexer", "registry", "others")}
         self.save("cloud-node-fanotify", second=[{"chunkd": roles | {"cpu_seconds": 6}, "baseline": {"cpu_seconds": 12}}])
-        self.assertIn(f"| Node.js: later node |{' 1.00 s |' * 6} 6.00 s | 12.00 s | 0.50 | 1 | 9.0.0 |", self.publish()[0])
+        self.assertIn(f"| Node.js: later node |{' 1.00 s |' * 6} 6.00 s | 12.00 s | 0.50 | 1 | `cloud-node-fanotify` |", self.publish()[0])
 
     def test_a_history_names_its_builds_and_its_baseline(self) -> None:
         run = {"builds": 40, "registry_bytes": 11 << 20, "plain_bytes": 200 << 20, "copies": 1.5, "best_copies": 1.25}

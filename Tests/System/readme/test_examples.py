@@ -19,15 +19,18 @@ from .host import WORK, shell
 
 TOP = Path(rig.TOP)
 START = "systemctl enable --now chunkgate chunkd"
-HELM_INSTALL = next(
-    command for command in examples.all_commands((TOP / "docs/install/kubernetes.md").read_text()) if command.startswith("helm install")
+HELM_INSTALL = (
+    "helm install chunkd charts/chunkd -n chunkd --create-namespace --set nodeSelector.chunkd=enabled "
+    "--set image.repository=registry.example/chunkd --set containerd.defaultSnapshotter=true"
 )
+CROWDED, CROWDED_JOB = "cluster/kubernetes/scenarios/crowded", "cluster/kubernetes/test crowded"
 # Commands that need more than this test has: the file that runs each, the text that does it, and the job that runs the file.
 ELSEWHERE = {
     "make check": (".github/workflows/test.yml", "make check\n", None),
     "make test": (".ci/run", "make test\n", None),
     "make push REGISTRY=registry.example": ("scripts/check-push", "'^make push ' README.md", "scripts/check-push"),
-    HELM_INSTALL: ("cluster/kubernetes/scenarios/install", "documented 'helm install'", "cluster/kubernetes/test core"),
+    "kubectl label nodes node1 node2 chunkd=enabled": (CROWDED, "PAGE=README.md documented 'kubectl label'", CROWDED_JOB),
+    HELM_INSTALL: (CROWDED, "PAGE=README.md documented 'helm install'", CROWDED_JOB),
     START: ("Tests/Packaging/try-inside", START, 'Tests/Packaging/try "$CHUNKD_PROGRAMS" -\n'),
 }
 # What the output of each command that runs here must contain.

@@ -91,9 +91,9 @@ untainted_as() {
 node_events() { kubectl get events --field-selector "involvedObject.name=node$1" -o 'jsonpath={range .items[*]}{.reason}: {.message}{"\n"}{end}'; }
 has_node_event() { node_events "$1" | grep -q "^$2:"; }
 
-# install_chart [HELM-OPTION…]: with the command of the README.
+# install_chart [HELM-OPTION…]: on all nodes, with the command of the Kubernetes guide.
 install_chart() {
-    PAGE=README.md documented 'helm install' "$@" >/dev/null
+    PAGE='' documented 'helm install' "$@" >/dev/null
     rolled_out
     installed
     settled
