@@ -23,14 +23,14 @@ HELM_INSTALL = (
     "helm install chunkd charts/chunkd -n chunkd --create-namespace --set nodeSelector.chunkd=enabled "
     "--set image.repository=registry.example/chunkd --set containerd.defaultSnapshotter=true"
 )
-CROWDED, CROWDED_JOB = "cluster/kubernetes/scenarios/crowded", "cluster/kubernetes/test crowded"
+SCENARIO, SCENARIO_JOB = "cluster/kubernetes/scenarios/buckets", "cluster/kubernetes/test buckets"
 # Commands that need more than this test has: the file that runs each, the text that does it, and the job that runs the file.
 ELSEWHERE = {
     "make check": (".github/workflows/test.yml", "make check\n", None),
     "make test": (".ci/run", "make test\n", None),
     "make push REGISTRY=registry.example": ("scripts/check-push", "'^make push ' README.md", "scripts/check-push"),
-    "kubectl label nodes node1 node2 chunkd=enabled": (CROWDED, "PAGE=README.md documented 'kubectl label'", CROWDED_JOB),
-    HELM_INSTALL: (CROWDED, "PAGE=README.md documented 'helm install'", CROWDED_JOB),
+    "kubectl label nodes node1 node2 chunkd=enabled": (SCENARIO, "PAGE=README.md documented 'kubectl label'", SCENARIO_JOB),
+    HELM_INSTALL: (SCENARIO, "PAGE=README.md documented 'helm install'", SCENARIO_JOB),
     START: ("Tests/Packaging/try-inside", START, 'Tests/Packaging/try "$CHUNKD_PROGRAMS" -\n'),
 }
 # What the output of each command that runs here must contain.
