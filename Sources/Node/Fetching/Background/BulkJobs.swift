@@ -1,4 +1,5 @@
 import AgentTelemetry
+import Catalogue
 import ChunkCore
 import FetchScheduling
 import Glibc
