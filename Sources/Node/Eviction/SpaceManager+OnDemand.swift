@@ -2,6 +2,7 @@ import ChunkCore
 import Fetching
 import ImageState
 import Prefetching
+import Settings
 
 // The exceptions to reserved space: docs/operate/storage.md, "Reading on demand".
 //
