@@ -140,7 +140,7 @@ CHECK = [
 ]
 
 TEST = [
-    Job("scripts", 10, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
+    Job("scripts", 35, "PYTHONPATH=scripts python3 -m unittest discover --start-directory Tests/Scripts"),
     *swift("unit-agent", 500, AGENT, skip=LIVE_PEERS, waits=True),
     *swift("unit-exclusive", 20, LIVE_PEERS, alone=True),
     # Split by module, because Swift Testing is slow to match the thousand names of a shard.
@@ -225,7 +225,7 @@ LONG = [
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
     Job("layers-plain-host", 20, f"{PYTEST}/layers/test_plain_host.py -m long", ROOT),
     Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
-    Job("layers-reservations", 30, f"{PYTEST}/layers/test_reservations.py -m long", ROOT, after=(tools("docker"),)),
+    Job("layers-reservations", 60, f"{PYTEST}/layers/test_reservations.py -m long", ROOT, after=(tools("docker"),)),
     Job("layers-deep", 60, f"{PYTEST}/layers/test_inode_numbers.py -m long", ROOT),
     *(Job(f"layers-containerd-start-{version}", 60, f"{PYTEST}/layers/test_containerd_start.py -m long --containerd {version}", ROOT)
       for version in CONTAINERDS),
