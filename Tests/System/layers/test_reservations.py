@@ -157,6 +157,7 @@ def test_reading_on_demand_leaves_min_free(scene, node, exception):
     scene.check_files(target, image.layers)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("user", ["mount", "container"])
 def test_reading_on_demand_lasts_until_another_user_comes(scene, node, user):
     image = lazy_image(scene)
@@ -184,7 +185,7 @@ def test_complete_download_first(scene, node):
     with node.agent_stopped():
         scene.check_files(target, mounted.layers)
         scene.check_files(Path(reply["mountPath"]), private.layers)
-    assert volume(node, mounted, download="later")["code"] == "invalidRequest"
+    assert volume(node, mounted, download="later")["error"]["code"] == "invalidRequest"
 
 
 def test_native_images(scene, node):

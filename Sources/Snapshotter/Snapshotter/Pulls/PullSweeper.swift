@@ -81,7 +81,7 @@ final class PullSweeper: Sendable {
             }
             for cleanup in cleanups {
                 if let orphan = cleanup.orphan { await remove(orphan, in: service) }
-                if cleanup.endsPull { await node.endPull(of: cleanup.key.manifest) }
+                if cleanup.endsPull { await endPull(of: cleanup.key.manifest, service.ledger) }
                 state.withLock { _ = $0.cleanups.removeFirst() }
                 changes.wake()
             }
@@ -97,6 +97,25 @@ final class PullSweeper: Sendable {
             try await node.ask(.findLease(process: UInt32(caller.process), lease))
             return true
         } catch { return error.code == .notFound ? false : nil }
+    }
+
+    private func endPull(of manifest: Digest, _ ledger: SnapshotLedger) async {
+        await node.endPull(of: manifest)
+        // A native image is mounted before it has a snapshot. One that is not mounted has no reservation, and stays for
+        // a retry.
+        let image = SnapshotRecord.Image(manifest: manifest, reference: "")
+        do {
+            let answer = try await node.ask(
+                .openImage(manifest: manifest, mount: false, blobCount: 0), within: SnapshotNode.slowCall)
+            guard case .image(let info) = answer, info.mounted, try await !ledger.hasSnapshots(of: image) else {
+                return
+            }
+            try await node.release(image)
+        } catch {
+            if (error as? SnapshotError)?.code != .notFound {
+                ToleratedErrors.note("cannot release the image of a canceled pull", error)
+            }
+        }
     }
 
     private func remove(_ name: String, in service: SnapshotService) async {
