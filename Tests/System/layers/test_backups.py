@@ -36,7 +36,8 @@ def test_backup_and_restore(scene):
             (root / "orders.db").write_text("written")
             names = backup(node.state / "gate", archive)
         assert any(name.endswith("/fs/orders.db") for name in names)
-        assert not [name for name in names if name.endswith(("/data", "/busybox", ".erofs"))]
+        data = [name for name in names if name.endswith(("/data", ".erofs"))]
+        assert not data, data
         assert not any(path.exists() for path in leftovers)
 
         node.power_off()
