@@ -85,6 +85,8 @@ import Testing
     @Test func aFileInUTF16IsExplained() {
         let error = #expect(throws: RegistryError.self) { try RegistryHosts(toml: [0xFF, 0xFE, 0x23, 0, 0x0A, 0]) }
         #expect(error?.message.contains("UTF-16") == true)
+        let withCRLF = #expect(throws: RegistryError.self) { try parse("#\0\r\0\n\0") }
+        #expect(withCRLF?.message.contains("UTF-16") == true)
     }
 
     @Test(arguments: [

@@ -14,8 +14,10 @@ extension RegistryHosts {
     /// long-running process must parse a file only when it has changed.
     package init(toml bytes: [UInt8]) throws(RegistryError) {
         guard bytes.count <= Self.maxBytes else { throw Self.invalid("larger than \(Self.maxBytes) bytes") }
-        let carriageReturn = Self.line(of: bytes, continuingAfter: ["\r"])
-        if let carriageReturn { throw Self.invalid("line \(carriageReturn) ends with CR alone; \(Self.lineEndAdvice)") }
+        // In UTF-16, which `TOMLSyntax` names, a NUL follows each CR.
+        if !bytes.contains(0), let line = Self.line(of: bytes, continuingAfter: ["\r"]) {
+            throw Self.invalid("line \(line) ends with CR alone; \(Self.lineEndAdvice)")
+        }
         let outline: TOMLSyntax
         do { outline = try TOMLSyntax(bytes) } catch { throw Self.invalid(error.description) }
         // A valid comment may have Unicode's other line ends, but not as the only ones before the settings.
