@@ -2,6 +2,7 @@
 
 import base64
 import contextlib
+import dataclasses
 import itertools
 import os
 import pwd
@@ -62,11 +63,12 @@ def push(node, repository, mebibytes=12):
     data = os.urandom(mebibytes * MEBIBYTE)
     image = index(node.registry.push(f"source-{next(NUMBERS)}:1", [Layer.of_files({"busybox": busybox(), "data": data})]))
     node.registry.content[repository] |= node.registry.content.pop(image.repository)
-    return type(image)(f"{node.registry.host}/{repository}:1", repository, "1", image.manifest, image.config, image.layers), data
+    del node.registry.sent[image.layers[0].digest]
+    return dataclasses.replace(image, reference=f"{node.registry.host}/{repository}:1", repository=repository), data
 
 
 def pull(containerd, image, password):
-    containerd.cri("Image", "PullImage", image={"image": image.reference}, auth=LOGIN | {"password": password})
+    containerd.begin("Image", "PullImage", image={"image": image.reference}, auth=LOGIN | {"password": password}).result(TIMEOUT)
 
 
 def is_listed(node, image):
@@ -91,11 +93,11 @@ def test_window(fleet, node):
                     # The pace of a program that starts slowly.
                     time.sleep(0.7)
                 return time.monotonic() - began
-        node.registry.rate = 0
         return time.monotonic() - began
 
     with fleet.without_chunkd() as plain:
         expected = window(plain, 1)
+    node.registry.rate = 0
     found = window(node.containerd, 2)
     print(f"{found:.1f} s, and {expected:.1f} s without chunkd")
     assert found < expected + 3
@@ -127,7 +129,7 @@ def test_token_that_cannot_be_kept(node):
         assert not node.is_complete(first)
         second, second_data = push(node, "private/crowded")
         pull(node.containerd, second, "new")
-        assert node.registry.sent[second.layers[0].digest] >= 2 * len(second.layers[0].blob), "indexed, and then downloaded"
+        assert node.registry.sent[second.layers[0].digest] >= len(second.layers[0].blob)
         node.registry.content[first.repository]["1"] = node.registry.content[first.repository][first.manifest]
         pull(node.containerd, first, "same")
         with node.registry.down():

@@ -146,8 +146,8 @@ final class ReusedLayers {
             "a pull waits for a layer that it shares, since the node cannot read its repository",
             metadata: ["layer": "\(pull.chain)", "source": "\(pull.source)"])
         Task { [queue = dependencies.fetchQueue] in
-            // A replay goes before background work, and the prefetches retry. This task is never cancelled.
-            _ = await queue.replay(blobs.map { FetchEventQueue.Portion($0) })
+            // The first pass overtakes background work, and the prefetches retry. This task is never cancelled.
+            _ = await queue.fetchForStart(blobs.map { FetchEventQueue.Portion($0) }, isLate: false)
             for _ in 0..<Self.maxPasses {
                 _ = await queue.prefetch(blobs) { _ in }
                 try? await Task.sleep(for: .seconds(1))
