@@ -40,7 +40,7 @@ struct UnfinishedPulls {
     static let grace: Duration = .seconds(1)
     /// The time after which a pull without a lease counts as abandoned. A canceled pull is also ended repeatedly for this
     /// long, since chunkd may still be reserving its space.
-    static let patience: Duration = .seconds(30)
+    static let idleTimeout: Duration = .seconds(30)
     /// chunkgate's own limit for the next layer.
     private static let limit: Duration = .seconds(300)
 
@@ -82,7 +82,7 @@ struct UnfinishedPulls {
     /// - Parameter hasLease: whether a pull still has its lease; nil if that is unknown.
     mutating func abandon(at now: Duration, hasLease: (Key) -> Bool?) -> [Cleanup] {
         for (number, pull) in pulls.enumerated() where pull.attempts == 0 && now - pull.idleSince >= Self.grace {
-            let isAlive = hasLease(pull.key) ?? (now - pull.idleSince < Self.patience)
+            let isAlive = hasLease(pull.key) ?? (now - pull.idleSince < Self.idleTimeout)
             if pull.outcome == .canceled || pull.outcome == .provided && !isAlive { pulls[number].isAbandoned = true }
         }
         var cleanups: [Cleanup] = []
@@ -99,7 +99,7 @@ struct UnfinishedPulls {
         pulls.removeAll { pull in
             let idle = now - pull.idleSince
             guard pull.isAbandoned, !pull.isNew else { return pull.attempts == 0 && idle >= Self.limit }
-            return pull.outcome != .canceled || idle >= Self.patience
+            return pull.outcome != .canceled || idle >= Self.idleTimeout
         }
         return cleanups
     }
