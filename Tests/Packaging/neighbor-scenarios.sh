@@ -63,8 +63,8 @@ outlasts_signal() {
     removes
 }
 
-# still_runs TASK PID
-still_runs() { ctr -n other tasks ls | grep -E "^$1 +$2 +RUNNING" >/dev/null; }
+# still_runs TASK PID [NAMESPACE]
+still_runs() { ctr -n "${3:-k8s.io}" tasks ls | grep -E "^$1 +$2 +RUNNING" >/dev/null; }
 # has_postponed UNIT
 has_postponed() { on journalctl -o cat -u "$1" | grep 'waiting to restart containerd: .*shim does not answer (task slow' >/dev/null; }
 # On a starved node, a shim does not answer for a while. As containerd starts, it kills the container of such a shim, also
@@ -82,7 +82,7 @@ SH
     container=$(ctr -n other tasks ls | awk '$1 == "slow" { print $2 }')
     shim=$(on awk '$1 == "PPid:" { print $2 }' "/proc/$container/status")
     restart
-    still_runs slow "$container" || fail "the container does not survive an ordinary restart"
+    still_runs slow "$container" other || fail "the container does not survive an ordinary restart"
 
     on kill -STOP "$shim"
     installs
@@ -98,7 +98,7 @@ SH
     on rm -r /run/chunkd-doctor
     await has_settled
     restarts 1 "once the shim answers"
-    still_runs slow "$container" || fail "the installation has killed a container whose shim was slow"
+    still_runs slow "$container" other || fail "the installation has killed a container whose shim was slow"
 
     on kill -STOP "$shim"
     (
@@ -108,7 +108,7 @@ SH
     ) &
     removes
     wait $!
-    still_runs slow "$container" || fail "the removal has killed a container whose shim was slow"
+    still_runs slow "$container" other || fail "the removal has killed a container whose shim was slow"
 
     # containerd starts with the settings, but without its CRI. The shim stalls before the settings are undone.
     printf '%s\n' "sed -i 's/default_runtime_name = .*/default_runtime_name = \"absent\"/' \"\$2\"" >"$work/disk/before-start"
@@ -128,7 +128,7 @@ SH
     on kill -CONT "$shim"
     await is_plain
     await has_settled
-    still_runs slow "$container" || fail "the rollback has killed a container whose shim was slow"
+    still_runs slow "$container" other || fail "the rollback has killed a container whose shim was slow"
     ctr leases rm 123456789-pull >/dev/null
 
     on kill -KILL "$container"
