@@ -113,9 +113,9 @@ def test_layer_above_those_of_another_worker(scene, host):
 @pytest.mark.long
 @pytest.mark.parametrize(("count", "is_served"), [(128, True), (201, False)])
 def test_deep_images(scene, host, count, is_served):
-    """128 layers need the most empty file systems. Layers without file data do not count toward the limit of 127."""
+    """128 layers need the most empty file systems. Indexed layers without file data do not count toward the limit of 127."""
     empty = [Layer.of_files({f"srv/{count}-{number}": b""}) for number in range(count - 2)]
-    image = scene.image(linked_layer(scene, "a", 5), *empty, scene.base())
+    image = scene.image(linked_layer(scene, "a", 5), *empty, scene.base(), is_indexed=True)
     host.containerd.pull(image)
     with host.containerd.snapshot(image.chains[-1]) as found:
         assert served(found) == [is_served] * count
