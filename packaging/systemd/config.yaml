@@ -84,9 +84,9 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk.
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk. `auto` does not limit a container's layers that no peer has.
 #   rate: auto
-#   # Wait this long after the mount before fetching the rest. `auto`: 1s for images of containers, 10s for other mounts.
+#   # Wait this long after the mount before fetching the rest. `auto`: none for a container's layers that no peer has, 1s for its other layers, 10s for other mounts.
 #   delay: auto
 #   # Repositories whose images are downloaded in full right after the mount, for workloads that read everything. Independent of `hydrate.enabled`.
 #   whole: []
