@@ -19,7 +19,8 @@ REDIRECT_MAX = Path("/sys/module/overlay/parameters/redirect_max")
 
 def content(root):
     """Without the properties of inode numbers that earlier releases lack."""
-    return {path: entry | dict.fromkeys(["inode is as listed", "inode is distinct in 32 bits", "inode is below 2^63"]) for path, entry in listing(root).items()}
+    ignored = dict.fromkeys(["inode is as listed", "inode is distinct in 32 bits", "inode is below 2^63"])
+    return {path: entry | ignored for path, entry in listing(root).items()}
 
 
 def mount_of(host, key):
