@@ -26,7 +26,8 @@ def test_backup_and_restore(scene):
         node.power_on()
         containerd = node.containerd
         containerd.pull(image)
-        containerd.snapshots("Prepare", "PrepareRequest", key="container", parent=image.chains[-1], labels={"containerd.io/gc.root": "test"})
+        containerd.snapshots("Prepare", "PrepareRequest", key="container", parent=image.chains[-1],
+                             labels={"containerd.io/gc.root": "test"})
 
         def mounted():
             found = messages()["MountsResponse"].FromString(containerd.snapshots("Mounts", "KeyRequest", key="container"))
