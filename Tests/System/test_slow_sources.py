@@ -148,9 +148,11 @@ def test_learned_trace_of_another_command(scene):
     traced = scene.registry.push(f"{image.repository}:2", [layer])
     index(traced, reuse=image)
     path = scene.host.state / "agent/content" / f"{traced.manifest.removeprefix('sha256:')}.trace"
-    path.write_text(f"chunkd-trace 1.0\nimage {traced.manifest}\nblob {layer.diff_id} {blob['chunks']}\nruns 1\n0 3 2\n")
+    trace = f"chunkd-trace 1.0\nimage {traced.manifest}\nblob {layer.diff_id} {blob['chunks']}\nruns 1\n0 3 2\n"
     scene.registry.rate = SLOW
-    scene.containerd.pull(traced)
+    # The agent removes such a file until the pull has begun.
+    with scene.registry.observing(lambda _: path.exists() or path.write_text(trace)):
+        scene.containerd.pull(traced)
     # The trace still shortens the wait.
     assert MOST_MISSING / 3 < scene.missing(traced) <= 1.25 * MOST_MISSING, scene.explained(traced)
     assert "learned access trace replayed" in scene.host.log("chunkd")
