@@ -31,7 +31,8 @@ class TokenHandler(Handler):
 
 @pytest.fixture(scope="module")
 def fleet(pytestconfig):
-    with harness.container_disk(pytestconfig, 2) as disk, MemoryRegistry(TokenHandler) as registry, Fleet(disk / "fleet", [registry]) as found:
+    with (harness.container_disk(pytestconfig, 2) as disk, MemoryRegistry(TokenHandler) as registry,
+          Fleet(disk / "fleet", [registry]) as found):
         registry.tokens = set()
         node = found.add()
         watch = node.command("chunksnap", "watch", f"--run-dir={node.sockets}", f"--agent-uid={pwd.getpwnam('chunkd').pw_uid}",
