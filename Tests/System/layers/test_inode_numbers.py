@@ -90,9 +90,9 @@ def test_mounts_of_buildkit(scene, host):
         found.options[:] = [*others, f"lowerdir={lowers}"]
         with host.containerd.mounted(found) as root:
             check_numbers(root)
-    with host.containerd.snapshot(image.chains[-1], key_of("BuildKit", scene) + "-view", "View") as found:
-        with mounted_by("BuildKit", host.containerd, found, False) as root:
-            check_numbers(root)
+    with (host.containerd.snapshot(image.chains[-1], key_of("BuildKit", scene) + "-view", "View") as found,
+          mounted_by("BuildKit", host.containerd, found, False) as root):
+        check_numbers(root)
 
 
 def test_layer_above_those_of_another_worker(scene, host):

@@ -18,10 +18,10 @@ ONE_CHUNK, MANY_CHUNKS = 46 * 4096, 3 << 20
 
 @pytest.fixture(scope="module")
 def fleet(request):
-    with harness.container_disk(request.config, 2) as disk, MemoryRegistry() as owners, MemoryRegistry() as tenants:
-        with Fleet(disk / "fleet", [owners, tenants]) as found:
-            found.add()
-            yield found
+    with (harness.container_disk(request.config, 2) as disk, MemoryRegistry() as owners, MemoryRegistry() as tenants,
+          Fleet(disk / "fleet", [owners, tenants]) as found):
+        found.add()
+        yield found
 
 
 class Secret:
