@@ -45,8 +45,8 @@ agent:
   # -- Mounts of `extraVolumes` in the agent container.
   extraVolumeMounts: []
 
-# -- Run only the registry mirror: nodes share layers, with no privileged container, no host service and no restart of
-# containerd. Pods do not start lazily. See docs/install/mirror-only.md.
+# -- Run only the registry mirror: nodes share layers, with no privileged container and no host service. Many
+# platforms need no restart of containerd. Pods do not start lazily. See docs/install/mirror-only.md.
 mirrorOnly: false
 mirror:
   nodes:
@@ -146,7 +146,7 @@ indexer:
   # -- Repository in which nodes look for indexes before an image's own, as `HOST[:PORT]/NAME`. It is only read.
   repository: ""
   # -- Leaked signing keys, as `sha256:HEX`, whose indexes nodes refuse. A change also gives the indexer a new key. See
-  # docs/use/indexes.md.
+  # docs/operate/security.md.
   distrustedKeys: []
   # -- Resource requests and limits of the indexer.
   resources:

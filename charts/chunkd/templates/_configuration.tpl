@@ -66,7 +66,7 @@
 {{- $isIdle := not (or $hasUse (include "chunkd.mirrorNodes" .)) -}}
 {{- /* An upgrade may turn everything off, to back out: docs/operate/production.md. */ -}}
 {{- if and $isIdle (not .Release.IsUpgrade) -}}
-{{- fail "no pod would use chunkd. Choose a mode:\n  --set containerd.defaultSnapshotter=true   Pods start lazily and download from peers. containerd restarts once.\n  --set mirrorOnly=true                      Nodes share layers, without a privileged container or a restart." -}}
+{{- fail "no pod would use chunkd. Choose a mode:\n  --set containerd.defaultSnapshotter=true   Pods start lazily and download from peers. containerd restarts once.\n  --set mirrorOnly=true                      Nodes share layers, without a privileged container." -}}
 {{- end -}}
 isDefault: {{ $isDefault }}
 installsMirror: {{ $installsMirror }}
