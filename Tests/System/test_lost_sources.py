@@ -59,6 +59,22 @@ def incomplete(node):
         node.text("limits", "--prefetch", "none")
 
 
+def has_prefetched(node, image):
+    with contextlib.suppress(rig.Failed):
+        node.text("prefetch", image.reference)
+        return True
+    return False
+
+
+@contextlib.contextmanager
+def outage(node):
+    """It ends when the agent asks the registry again. Until then, the next test's pull would not find its index."""
+    probe = node.registry.push(f"probe-{next(NUMBERS)}:1", [Layer.of_files({"file": os.urandom(100)})])
+    with node.registry.down():
+        yield
+    rig.until(TIMEOUT, "the agent uses the registry again", lambda: has_prefetched(node, probe))
+
+
 def push(node, repository, mebibytes=12):
     """A new image that can be pulled lazily, and the content of its file `data`."""
     data = os.urandom(mebibytes * MEBIBYTE)
@@ -133,7 +149,7 @@ def test_token_that_cannot_be_kept(node):
         assert node.registry.sent[second.layers[0].digest] >= len(second.layers[0].blob)
         node.registry.content[first.repository]["1"] = node.registry.content[first.repository][first.manifest]
         pull(node.containerd, first, "same")
-        with node.registry.down():
+        with outage(node):
             for image, data in (first, first_data), (second, second_data):
                 with contextlib.ExitStack() as ending:
                     container = node.containerd.run_reference(image.config)
@@ -189,7 +205,7 @@ def test_outage_removes_nothing(node):
     with incomplete(node), ThreadPoolExecutor(1) as pool:
         node.containerd.pull(image)
         with node.containerd.container(image) as container:
-            with node.registry.down():
+            with outage(node):
                 read = pool.submit((container.root / "data").read_bytes)
                 # Several rounds of the read, and of the watchdog.
                 time.sleep(6)
