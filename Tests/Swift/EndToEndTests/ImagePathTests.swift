@@ -72,11 +72,11 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
-        @Test("images that share content fetch the shared chunks once")
+        @Test("private images of one repository that share content fetch the shared chunks once")
         func sharedChunks() throws {
             let images = try Images()
             let node = try Node([images.registry])
-            let (first, second) = (images.reference("first"), images.reference("second"))
+            let (first, second) = (images.reference("app"), "\(images.registry.host)/test/app:2")
             let one = try images.plainTree("one", [("shared", 24 << 20), ("own-1", 300_000)])
             let two = try images.plainTree("two", [("shared", 24 << 20), ("own-2", 400_001)])
             try node.build(one, to: first)
