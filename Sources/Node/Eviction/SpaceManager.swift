@@ -55,6 +55,8 @@ package final class SpaceManager {
     let onDemandList: OnDemandList
     /// After an eviction that freed too little: until when another is pointless, and whether space was scarce then.
     private var pause: (until: ContinuousClock.Instant, wasScarce: Bool)?
+    /// The generation of the images at the last eviction by `keepFree`. An unmount since then can end the pause.
+    private var examinedImages: UInt64 = 0
     var isEvicting: Bool = false
     /// The size of the gate's cache at the last maintenance.
     private var cachedBytes: UInt64 = 0
@@ -104,11 +106,19 @@ package final class SpaceManager {
         // Copies for peers are optional, however recently they were used.
         if outlook.isLow, await shrinkMirror(outlook.marks.minimum - outlook.free, .zero) > 0 { return }
         // An alarm is raised only right after an attempt.
-        guard !isEvicting, !isPaused(outlook) || outlook.isLow && !isSpaceLow else { return }
+        let hasChanged = evictor.table.states.generation != examinedImages
+        guard !isEvicting, !isPaused(outlook) || outlook.isLow && (!isSpaceLow || hasChanged) else { return }
         isEvicting = true
         defer { isEvicting = false }
+        examinedImages = evictor.table.states.generation
         var reason: String = "all cached images are in use, pinned, preheated, or were used in the last two minutes"
-        do { try await evict(outlook) } catch { reason = "\(error)" }
+        do {
+            try await evict(outlook)
+            // The kubelet is evicting pods, and cannot remove the images of volumes itself.
+            if pause != nil, let left = await self.outlook(), left.isLow {
+                try await evictImages(ifThatFrees: left.marks.minimum - left.free, by: EvictionPolicy.bytes)
+            }
+        } catch { reason = "\(error)" }
         // Shared extents free less than was counted, and the next check then goes on.
         setSpaceLow(await self.outlook()?.isLow == true && pause != nil ? reason : nil)
     }
@@ -179,10 +189,12 @@ package final class SpaceManager {
     }
 
     /// For optional data, only unused images are evicted, and never what a download can resume from.
-    func evictImages(ifThatFrees bytes: UInt64) async throws {
-        let unused: [GarbageItem] = try await evictor.collect(.free(bytes), dryRun: true)
+    func evictImages(ifThatFrees bytes: UInt64, by policy: (UInt64) -> EvictionPolicy = EvictionPolicy.free)
+        async throws
+    {
+        let unused: [GarbageItem] = try await evictor.collect(policy(bytes), dryRun: true)
         guard unused.reduce(0, { $0 + $1.freedBytes }) >= bytes else { return }
-        _ = try await evictor.collect(.free(bytes), dryRun: false)
+        _ = try await evictor.collect(policy(bytes), dryRun: false)
     }
 
     /// Makes room for tar layers, and returns their entry in `downloads`, which the caller ends.

@@ -62,6 +62,17 @@ extension EndToEnd {
             try node.expectHealthy()
         }
 
+        @Test("an image that was just unmounted is removed if that restores quota.minFree")
+        func justUnmounted() throws {
+            let (node, tree, mount, used) = try node()
+            let volume = try node.mount(images.reference("unused"))
+            try leave(percent: 18)
+            try #require(Wait.until(.seconds(60)) { node.agentLog.contains("no image can be removed") })
+            try node.unmount(volume)
+            #expect(try Wait.until(.seconds(20)) { try left(node) == [used] }, "\(node.agentLog.suffix(3000))")
+            try images.compare(tree, mount)
+        }
+
         /// Takes space until this percentage of the disk is free.
         private func leave(percent: UInt64) throws {
             let space: FileSystemSpace = try FileSystemSpace(at: disk.path)
