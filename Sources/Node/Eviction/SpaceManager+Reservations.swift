@@ -148,6 +148,8 @@ extension SpaceManager {
     /// Returns the bytes that are lacking, or 0 if the space is reserved.
     /// - Parameter size: at least the bytes that this takes.
     private func reserve(_ keys: [ResidencyMap.Key], of size: UInt64, mayEvict: Bool) async throws -> UInt64 {
+        // A refused image stays in the gate. Until that has the policy, chunksnap would take the image without its space.
+        await sendPolicy()
         var lacking = try await dependencies.gate.reserve(keys)
         if lacking > 0, lacking != GateProtocol.exceedsDisk, mayEvict, await beginEvicting() {
             defer { isEvicting = false }
