@@ -137,6 +137,18 @@ def test_mount_that_does_not_fit(scene, node):
     scene.check_files(mount(node, image), image.layers)
 
 
+def test_refusal_by_a_new_worker(scene, node):
+    """The refused mount leaves the image in chunkgate, where chunksnap finds it."""
+    image = lazy_image(scene)
+    leave_room(node, SIZE // 2)
+    node.replace_worker()
+    node.await_agent()
+    with pytest.raises(rig.Failed, match="not enough space"):
+        mount(node, image)
+    with pytest.raises(rig.Failed, match=REFUSAL):
+        node.containerd.pull(image)
+
+
 @pytest.mark.parametrize("exception", ["attribute", "setting"])
 def test_reading_on_demand_leaves_min_free(scene, node, exception):
     image = scene.image(scene.layer("data", 2 * SIZE), is_indexed=True)
