@@ -80,7 +80,7 @@ struct WorkerStarter {
     }
 
     /// The path from which this process was started. Another program may be there by now.
-    static func installedPath() throws(SystemError) -> String {
+    private static func installedPath() throws(SystemError) -> String {
         var buffer = [CChar](repeating: 0, count: Int(PATH_MAX))
         let count = try retrying("readlink", "/proc/self/exe") { readlink("/proc/self/exe", &buffer, buffer.count) }
         let shown = String(decoding: buffer[..<count].map { UInt8(bitPattern: $0) }, as: UTF8.self)

@@ -88,10 +88,6 @@ enum Worker {
         while true {
             for number in try signals.wait().signals {
                 if number == SIGHUP {
-                    if let reason = RollbackCheck.refusal(core.engine) {
-                        core.log.log(.error, "not replacing this process", ["reason": reason])
-                        continue
-                    }
                     core.log.log(.info, "replacing this process; blocked reads stay blocked")
                     // The successor knows only the durable chunks, and the others would be fetched again. Each sync is
                     // shorter than the last one, since fewer chunks come meanwhile.
