@@ -154,6 +154,8 @@ package struct ImageSummary: Codable, Equatable, Sendable {
     package var offeredReferences: [String]?
     /// True if its pull is still downloading the upper layers, or has ended without them; nil otherwise.
     package var lowerLayersOnly: Bool?
+    /// True if it is mounted with `download: on-demand`, and so is not hydrated; nil otherwise.
+    package var onDemand: Bool?
     /// The size of all its layers in the registry, where they may be compressed; nil if its manifest is not stored.
     package var registryBytes: UInt64?
 

@@ -35,6 +35,12 @@ extension SpaceManager {
         await onDemandList.save()
     }
 
+    /// The images whose mounts have asked for it.
+    package func mountedOnDemand() async -> Set<Digest> {
+        await onDemandList.awaitRestore()
+        return hydrator.onDemand
+    }
+
     func isReadOnDemand(_ image: Digest) -> Bool {
         evictor.table.isMounted(image) && (!hydrator.settings.enabled || hydrator.onDemand.contains(image))
     }
@@ -48,7 +54,7 @@ extension SpaceManager {
     }
 
     /// Calls run in order, so that an older policy cannot replace a newer one.
-    func sendPolicy() async {
+    package func sendPolicy() async {
         let call = Task { [earlier = reservations.sending] in
             await earlier?.value
             await sendPolicyNow()

@@ -19,6 +19,10 @@ struct ReservationState {
     var lastSent: (connection: UInt64, policy: ReservationPolicy)?
     /// The last call of `sendPolicy`.
     var sending: Task<Void, Never>?
+    /// The images that are being prepared as volumes, once for each request.
+    var volumes: [Digest] = []
+    /// The bytes of volumes that were admitted, and that the gate is allocating.
+    var admittedBytes: UInt64 = 0
 }
 
 // A mounted image is hydrated only into space that the gate has allocated: docs/operate/storage.md, "Reserved space".
@@ -75,15 +79,19 @@ extension SpaceManager {
         let size = absentBytes(of: image)
         guard size > 0, let keys = evictor.table.states[image]?.keys else { return }
         let lacking = try await evictor.locks.holding(image) { @ImageActor in
-            try await inGate { try await reserve(keys, of: size, mayEvict: mayEvict) }
+            try await inGate { try await reserve(keys, for: image, mayEvict: mayEvict) }
         }
-        if lacking > 0 { throw refusal(of: name, size: size, lacking: lacking) }
+        if lacking > 0 {
+            throw refusal(of: name, size: size, lacking: lacking, isVolume: reservations.volumes.contains(image))
+        }
     }
 
-    private func refusal(of name: String, size: UInt64, lacking: UInt64) -> ControlError {
+    func refusal(of name: String, size: UInt64, lacking: UInt64, isVolume: Bool = false) -> ControlError {
+        let floor =
+            isVolume && quota.minFreePercent > 0 ? " above quota.minFree, below which the kubelet evicts pods" : ""
         let excess =
             lacking == GateProtocol.exceedsDisk
-            ? "more than the disk holds" : "\(lacking >> 20 + 1) MiB more than can be freed"
+            ? "more than the disk holds" : "\(lacking >> 20 + 1) MiB more than can be freed\(floor)"
         return ControlError(
             .noSpace, "not enough space for \(size >> 20 + 1) MiB, which is \(excess): \(name) in \(directory)",
             hint: "free up space there, or use a larger disk")
@@ -101,7 +109,7 @@ extension SpaceManager {
         else { return }
         let mayEvict = isRequested || reservations.waiting[job] == nil
         let lacking: UInt64? = await toleratingAbsence("cannot reserve space for an image") {
-            try await reserve(keys, of: absentBytes(of: image), mayEvict: mayEvict)
+            try await reserve(keys, for: image, mayEvict: mayEvict)
         }
         guard let lacking, !reservations.covered.contains(job) else { return }
         let isEvictionDue = reservations.waiting[job].map { $0 < .now } ?? false
@@ -145,6 +153,16 @@ extension SpaceManager {
 
     // MARK: - Allocation
 
+    /// Reserves the space of an image's absent chunks. Returns the bytes that are lacking, or 0.
+    private func reserve(_ keys: [ResidencyMap.Key], for image: Digest, mayEvict: Bool) async throws -> UInt64 {
+        let size = absentBytes(of: image)
+        guard reservations.volumes.contains(image), hydrator.jobs[image].map(reservations.covered.contains) != true
+        else { return try await reserve(keys, of: size, mayEvict: mayEvict) }
+        return try await admitVolume(of: size, mayEvict: mayEvict) {
+            try await reserve(keys, of: size, mayEvict: mayEvict)
+        }
+    }
+
     /// Returns the bytes that are lacking, or 0 if the space is reserved.
     /// - Parameter size: at least the bytes that this takes.
     private func reserve(_ keys: [ResidencyMap.Key], of size: UInt64, mayEvict: Bool) async throws -> UInt64 {
@@ -156,15 +174,21 @@ extension SpaceManager {
             _ = await dropLeftovers()
             lacking = try await dependencies.gate.reserve(keys)
             if lacking > 0, try await evictAnything(lacking) >= lacking {
-                let deadline = ContinuousClock.now + Self.releaseTimeout
-                repeat {
-                    try await Task.sleep(for: .milliseconds(50))
-                    lacking = try await dependencies.gate.reserve(keys)
-                } while lacking > 0 && .now < deadline
+                lacking = try await awaitRelease { try await dependencies.gate.reserve(keys) }
             }
         }
         // No start waits for the eviction that restores `quota.minFree`.
         if lacking == 0 { Task { await prepare(afterReserving: size) } }
         return lacking
+    }
+
+    /// Repeats `measure` after an eviction, until no bytes are lacking.
+    func awaitRelease(_ measure: () async throws -> UInt64) async throws -> UInt64 {
+        let deadline = ContinuousClock.now + Self.releaseTimeout
+        while true {
+            try await Task.sleep(for: .milliseconds(50))
+            let lacking = try await measure()
+            if lacking == 0 || deadline <= .now { return lacking }
+        }
     }
 }

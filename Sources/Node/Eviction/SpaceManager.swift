@@ -293,7 +293,7 @@ package final class SpaceManager {
         await tolerating("cannot measure the disk") { try await measure() }
     }
 
-    private func measure() async throws -> FileSystemSpace {
+    func measure() async throws -> FileSystemSpace {
         try await dependencies.disk.run { [directory] () throws(SystemError) in
             // Only this part of the state is mounted in the agent's pod.
             try FileSystemSpace(at: directory + "/agent")

@@ -1,3 +1,5 @@
+import LinuxSystem
+
 /// The amounts of free space at which caches are evicted.
 ///
 /// `quota.minFree` equals the kubelet's thresholds by default, so eviction must begin earlier.
@@ -20,6 +22,13 @@ package struct SpaceMarks: Equatable, Sendable {
         minimum = point * UInt64(minFreePercent)
         start = minimum + min(5 * point, max(Self.smallHeadroom, cachedBytes))
         stop = start + point
+    }
+
+    /// The free bytes that a volume must leave. A kubelet that starts pods below `quota.minFree` has a lower threshold,
+    /// and its other default is two thirds of that.
+    static func floorForVolumes(_ space: FileSystemSpace, minFreePercent: Int) -> UInt64 {
+        let minimum = space.total / 100 * UInt64(minFreePercent)
+        return space.free < minimum ? minimum / 3 * 2 : minimum
     }
 
     /// Bytes to evict if only `free` bytes are left.

@@ -137,6 +137,47 @@ def test_mount_that_does_not_fit(scene, node):
     scene.check_files(mount(node, image), image.layers)
 
 
+def leave_above_min_free(node, size):
+    disk = os.statvfs(node.state)
+    rig.run("fallocate", "-l", (disk.f_bavail - disk.f_blocks * 15 // 100) * disk.f_frsize - size, node.directory / "ballast")
+
+
+@pytest.mark.parametrize("kind", ["background", "complete", "without index"])
+def test_volume_leaves_min_free(scene, node, kind):
+    """It would fit as a container's image, which the kubelet can remove."""
+    size = 6 * MEBIBYTE
+    image = scene.image(scene.layer("data", size), is_indexed=kind != "without index")
+    indexed = scene.sent(image.layers[0])
+    leave_above_min_free(node, size - MEBIBYTE)
+    error = volume(node, image, **({"download": kind} if kind == "complete" else {}))["error"]
+    assert error["code"] == "noSpace" and "quota.minFree" in error["message"]
+    disk = os.statvfs(node.state)
+    assert disk.f_bavail > 0.15 * disk.f_blocks and scene.sent(image.layers[0]) - indexed < size
+    node.containerd.pull(image)
+    scene.check_start(node, image)
+
+
+def test_volume_counts_on_images_that_the_kubelet_removes(scene, node):
+    """The kubelet removes them only once space is short, so a refusal would last."""
+    other, wanted = lazy_image(scene), scene.image(scene.layer("data", 6 * MEBIBYTE), is_indexed=True)
+    node.containerd.pull(other)
+    node.await_complete(other)
+    leave_above_min_free(node, 5 * MEBIBYTE)
+    assert "result" in volume(node, wanted)
+
+
+@pytest.mark.long
+def test_volume_does_not_count_on_running_images(scene, node):
+    running, wanted = lazy_image(scene, scene.base()), scene.image(scene.layer("data", 6 * MEBIBYTE), is_indexed=True)
+    node.containerd.pull(running)
+    node.await_complete(running)
+    with node.containerd.container(running):
+        # chunksnap reports the running containers to the agent within a second.
+        time.sleep(5)
+        leave_above_min_free(node, 5 * MEBIBYTE)
+        assert volume(node, wanted)["error"]["code"] == "noSpace"
+
+
 def test_refusal_by_a_new_worker(scene, node):
     """The refused mount leaves the image in chunkgate, where chunksnap finds it."""
     image = lazy_image(scene)
@@ -178,7 +219,7 @@ def test_reading_on_demand_lasts_until_another_user_comes(scene, node, user):
     restart(node, hydrates=True)
     # The agent reserves for the images that it finds within two seconds.
     time.sleep(3)
-    assert before - free_bytes(node) < SIZE / 2
+    assert before - free_bytes(node) < SIZE / 2 and node.images()[image.manifest]["onDemand"]
     if user == "mount":
         mount(node, image)
     else:

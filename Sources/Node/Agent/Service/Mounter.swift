@@ -47,7 +47,7 @@ final class Mounter: Sendable {
         try await reporting(request.reference, isVolume: false) {
             try await images.sync.waitUntilReadyToPull()
             let requester: Requester? = await self.requester(of: request)
-            return try await open(request.reference, request.download, progress) {
+            return try await open(request.reference, request.download, isVolume: false, progress) {
                 try await images.opener.resolve(toMount: request.reference, for: requester)
             } prepare: { manifest, name in
                 if let pinned = request.pinnedDigest, pinned != manifest.digest {
@@ -72,7 +72,7 @@ final class Mounter: Sendable {
         let reply = try await reporting(request.reference, isVolume: true) {
             let requester: Requester = try Requester.pod(request)
             try await images.sync.waitUntilReadyToPull()
-            return try await open(request.reference, asked.download, progress) {
+            return try await open(request.reference, asked.download, isVolume: true, progress) {
                 try await volumeLookups.run(request) { [images] in
                     try await images.opener.resolve(toMount: request.reference, for: requester)
                 }
@@ -80,9 +80,14 @@ final class Mounter: Sendable {
                 if let pod { metrics.pulls.begin(pod, manifest.digest, volumeBytes: manifest.document.registryBytes) }
                 let key = PullKey(request: request, image: manifest.digest, completes: completes)
                 return try await volumePulls.run(key) { [self] in
-                    let proven = try await images.opener.challenge(try await pull(manifest, as: request.reference))
-                    if completes { try await complete(proven, name: name, as: request.reference) }
-                    return proven
+                    try await images.space.asVolume(manifest.digest) {
+                        if asked.download != .onDemand {
+                            try await images.space.requireRoom(forArchivesOf: manifest, named: request.reference)
+                        }
+                        let proven = try await images.opener.challenge(try await pull(manifest, as: request.reference))
+                        if completes { try await complete(proven, name: name, as: request.reference) }
+                        return proven
+                    }
                 }
             }
         }
@@ -143,7 +148,7 @@ final class Mounter: Sendable {
 
     /// - Parameter prepare: runs between resolving and mounting, with the name that is recorded for the image.
     private func open(
-        _ reference: String, _ download: DownloadMode?, _ progress: @escaping ControlCall.Progress,
+        _ reference: String, _ download: DownloadMode?, isVolume: Bool, _ progress: @escaping ControlCall.Progress,
         resolve: () async throws -> Resolved, prepare: (ResolvedManifest, String?) async throws -> ResolvedManifest
     ) async throws -> MountReply {
         let start: Monotonic = .now
@@ -156,7 +161,10 @@ final class Mounter: Sendable {
                 ?? ProgressReport("open")
         }
         let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
-            try await mount(try await prepare(resolved, name), name: name, as: reference, download)
+            let prepared = try await prepare(resolved, name)
+            return try await images.space.asVolume(isVolume ? digest : nil) {
+                try await mount(prepared, name: name, as: reference, download)
+            }
         }
         var reply: MountReply = MountReply(
             reference: reference, manifestDigest: digest, mountPath: info.path, bootstrapBytes: info.bootstrapSize,

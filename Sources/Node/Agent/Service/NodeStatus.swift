@@ -72,10 +72,12 @@ final class NodeStatus: Sendable {
         var found: [ImageSummary] = await images.queries.summaries(
             list, quarantined: Set(snapshot.quarantined.map(\.blob)))
         let retained: Set<Digest> = await images.table.retained
+        let onDemand = await images.space.mountedOnDemand()
         let names: [Digest: [String]] = await images.retention?.names() ?? [:]
         let sizes = await self.sizes.sizes(of: found.map(\.manifestDigest), images.dependencies)
         for (number, image) in found.enumerated() {
             found[number].registryBytes = sizes[image.manifestDigest]
+            found[number].onDemand = onDemand.contains(image.manifestDigest) ? true : nil
             let offered: [String] = names[image.manifestDigest, default: []].filter { !image.references.contains($0) }
             found[number].offeredReferences = offered.isEmpty ? nil : offered
             found[number].retained = retained.contains(image.manifestDigest) && !image.mounted ? true : nil

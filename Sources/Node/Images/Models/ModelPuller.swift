@@ -125,7 +125,9 @@ struct ModelPuller {
         let fileBytes: UInt64 = needed.reduce(0) { $0 + $1.file.size }
         let archiveBytes: UInt64 = manifest.missingDiffIDs.reduce(0) { $0 + $1.descriptor.size }
         if !manifest.request.isStreamed {
-            try await images.space.makeRoom(for: files.unwritten(needed) + archiveBytes, of: origin.name)
+            let bytes = files.unwritten(needed) + archiveBytes
+            try await images.space.requireRoom(for: bytes, ifVolume: manifest.digest, named: origin.name)
+            try await images.space.makeRoom(for: bytes, of: origin.name)
         }
         manifest = try await images.download(manifest) { done, _ in
             progress(min(done, archiveBytes), archiveBytes + fileBytes)

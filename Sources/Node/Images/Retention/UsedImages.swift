@@ -59,7 +59,7 @@ final class UsedImages {
         guard table.isComplete,
             let all = await toleratingAbsence("cannot list chunkgate's images", { try await listing.images() })
         else { return }
-        let inUse: Set<Digest> = await imagesInUse(among: all)
+        let inUse: Set<Digest> = await opener.table.inUse(among: all, opener.dependencies)
         uses = uses.filter { table.states[$0.key] != nil && !table.retained.contains($0.key) }
         indexingAt = indexingAt.filter { uses[$0.key] != nil }
         unshared = unshared.filter { table.states[$0] != nil }
@@ -95,23 +95,6 @@ final class UsedImages {
             let chunks: Int = await opener.replayer.learner.storedChunks(of: image)
             uses[image]?.offer.traceChunks = chunks
         }
-    }
-
-    /// The images that a container runs or that are mounted. The gate reports all that containerd has as mounted.
-    private func imagesInUse(among all: [GateProtocol.ImageInfo]) async -> Set<Digest> {
-        let table: ImageTable = opener.table
-        let reported: SnapshotMetrics = opener.dependencies.metrics.snapshots
-        let running = Set(reported.running.compactMap { Digest($0) })
-        let native = Set(reported.nativeImages.compactMap { Digest($0) })
-        if !running.isEmpty { await table.readListings(opener.dependencies) }
-        let used: [GateProtocol.ImageInfo] = all.filter { info in
-            guard info.mounted else { return false }
-            // The path of an image that is only pulled is a view, and not its mount point.
-            if info.path.hasSuffix("/mnt"), !native.contains(info.manifest) { return true }
-            return running.contains(info.manifest)
-                || !running.isDisjoint(with: table.states.topChains(of: info.manifest))
-        }
-        return Set(used.map(\.manifest))
     }
 
     /// Nil while the image is being opened, and if it is not shared.

@@ -109,6 +109,7 @@ package final class GateSync {
             try await evictor.kept.readMarkers()
             guard phase.connection == connection else { return }
             addToTable(images)
+            Task { await self.opener.space.sendPolicy() }
             dependencies.fetchQueue.post(.beginRegistration)
             // Pulls that containerd made while the agent was down may add repositories too.
             opener.pulls.awaitReports(if: images.contains(where: Self.canMissChunks))

@@ -120,15 +120,19 @@ struct Supervisor {
             while await converge() == nil { try await Task.sleep(for: .seconds(2)) }
             let isUninstalling = machine.desired.isUninstalling
             report.write(.leaving, isUninstalling ? "chunkd is being uninstalled" : "an upgrade waits for the images")
+            var needsAgent = false
             while true {
                 do {
-                    try completeImages()
+                    needsAgent = try completeImages(sparingOnDemand: isUninstalling)
                     break
                 } catch { log.sayOnce("\(error)") }
                 try await Task.sleep(for: .milliseconds(500))
             }
-            log.say("the images in use are complete")
-            if isUninstalling { tolerating("cannot remove the standby agent") { try standby.remove() } }
+            log.say(
+                needsAgent
+                    ? "the standby agent will serve the volumes that are read on demand; the other images are complete"
+                    : "the images in use are complete")
+            if isUninstalling, !needsAgent { tolerating("cannot remove the standby agent") { try standby.remove() } }
         }
         try pod.write(Self.left, "")
         while true { try await Task.sleep(for: .seconds(3600)) }
@@ -150,19 +154,25 @@ struct Supervisor {
             struct Blob: Decodable { let residentChunks: Int, chunks: Int }
             let manifestDigest: String
             let mounted: Bool
+            let onDemand: Bool?
             let blobs: [Blob]
         }
         let images: [Image]
     }
 
     /// Downloads what the mounted images lack, so that running containers no longer need the agent.
-    private func completeImages() throws {
+    /// - Parameter sparingOnDemand: leaves out the images that are read on demand, which may not fit on the disk.
+    /// - Returns: whether an image was left out.
+    private func completeImages(sparingOnDemand: Bool) throws -> Bool {
         let json = try machine.releaseFiles.chunkctl("images", "-o", "json").result(of: "chunkctl images")
-        for image in try JSONDecoder().decode(Listing.self, from: Data(json.utf8)).images
-        where image.mounted && image.blobs.contains(where: { $0.residentChunks < $0.chunks }) {
+        let incomplete = try JSONDecoder().decode(Listing.self, from: Data(json.utf8)).images
+            .filter { $0.mounted && $0.blobs.contains { $0.residentChunks < $0.chunks } }
+        let wanted = incomplete.filter { !sparingOnDemand || $0.onDemand != true }
+        for image in wanted {
             log.say("completing image \(image.manifestDigest)")
             _ = try machine.releaseFiles.chunkctl("prefetch", image.manifestDigest, seconds: 86400).result(
                 of: "chunkctl prefetch")
         }
+        return wanted.count < incomplete.count
     }
 }

@@ -151,6 +151,7 @@ enum ImagesText {
         let complete: Bool = !image.blobs.isEmpty && image.blobs.allSatisfy(\.fullyCached)
         let use: String = image.mounted ? "mounted" : image.retained == true ? "retained" : "cached"
         let extent: String = image.lowerLayersOnly == true ? ", lower layers only" : complete ? ", complete" : ""
-        return use + extent + (image.pinned ? ", pinned" : "")
+        return use + extent + (image.onDemand == true && !complete ? ", on demand" : "")
+            + (image.pinned ? ", pinned" : "")
     }
 }
