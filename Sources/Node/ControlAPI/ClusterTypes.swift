@@ -5,7 +5,7 @@ import ChunkCore
 package struct TrafficStat: Codable, Equatable, Sendable {
     package var registryBytes: UInt64 = 0
     package var peerBytes: UInt64 = 0
-    /// From buckets.
+    /// From the web servers in `fetch.stores`.
     package var storeBytes: UInt64 = 0
     /// Uncompressed bytes of the current images that have not been downloaded. A shared blob counts once per node.
     package var neverNeededBytes: UInt64 = 0
@@ -77,7 +77,7 @@ package struct ZoneBytes: Codable, Equatable, Sendable {
     package var nodeCount: Int
     /// What they would have downloaded from registries without chunkd: the size of each layer that was new to a node.
     package var plainPullBytes: UInt64 = 0
-    /// From registries and buckets.
+    /// From all sources other than peers.
     package var originBytes: UInt64 = 0
     /// From peers in this zone, or without a known zone.
     package var sameZoneBytes: UInt64 = 0

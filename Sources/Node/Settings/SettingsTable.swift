@@ -68,7 +68,7 @@ package enum SettingsTable {
         ),
         .directories(
             "fetch.stores", \.fetch.stores,
-            "Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
+            "Web servers to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout."),
         .automaticDuration(
             "fetch.outageDeadline", \.fetch.outageDeadline, \.fetch.isOutageDeadlineAutomatic, "10m",
             .zero...(.seconds(3600)),
