@@ -1,4 +1,4 @@
-/// Limits of one `FetchScheduler`. docs/internals/scheduler.md says what each of them is for.
+/// Limits of one `FetchScheduler`. `make simulate` shows how a change affects large clusters.
 package struct FetchLimits: Sendable, Equatable {
     /// How long readers wait while sources are unreachable or throttled.
     package struct Outage: Sendable, Equatable {
@@ -29,20 +29,22 @@ package struct FetchLimits: Sendable, Equatable {
 
     /// Whether sources are measured. The next four limits are those of a source that is slow or was not measured.
     package var adapts: Bool = true
-    /// Ranges per repository for blocked readers, and as many for other nodes. A registry has twice as many.
+    /// Ranges per repository for blocked readers, and as many for other nodes. A registry has twice as many, so that one
+    /// hung repository cannot block the others.
     package var demandRanges = 8
     /// Ranges per repository for read-ahead, traces and background together. There are several so that their latencies
-    /// overlap.
+    /// overlap, and few so that the link stays free for readers.
     package var speculativeRanges = 3
     /// Ranges from all peers for readers, as many for other nodes, and as many for everything else.
     package var peerRanges = 16
-    /// Ranges from one peer that has the chunks, for read-ahead, traces and background together.
+    /// Ranges from one peer that has the chunks, for read-ahead, traces and background together. This keeps a slow
+    /// peer free for readers.
     package var supplierRanges: Int = 4
     /// These limits grow with `LinkEstimate.requests` while the node has fewer ranges than this, and fewer bytes in
     /// them than `bytesInFlight`. Readers' ranges are counted separately.
     package var maxRanges: Int = 64
     package var bytesInFlight: Int { maxRanges * (8 << 20) }
-    /// The limits of a repository do not grow beyond this.
+    /// The limits of a repository do not grow beyond this, which an explicit `fetch.parallel` sets.
     package var maxRegistryRanges: Int = .max
     /// Limit of ranges from one peer that are not for readers. A peer serves 12 per node
     /// (`UploadAdmission.Limits.perPeer`), which leaves two for readers.
@@ -53,9 +55,10 @@ package struct FetchLimits: Sendable, Equatable {
     package var traceTime: Duration = .milliseconds(100)
     /// Takes the place of those bytes until the link is measured.
     package var firstTraceBytes: Int = 8 << 20
-    /// Copies within the node.
+    /// Concurrent copies within the node. The limit keeps the gate free for readers.
     package var copies = 32
-    /// Bytes that may be requested twice, in percent of the bytes that readers get from peers.
+    /// Bytes that may be requested twice, in percent of the bytes that readers get from peers. For gzip,
+    /// everything read from the checkpoint counts.
     package var hedgePercent = 10
 
     // MARK: Chunks in the scheduler

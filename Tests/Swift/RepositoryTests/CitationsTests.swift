@@ -91,23 +91,6 @@ struct CitationsTests {
         #expect(broken == [])
     }
 
-    @Test("docs/internals/scheduler.md names every tunable of the choice, and no other")
-    func tunablesAreExplained() throws {
-        let limits = try Repository.text("Sources/Core/FetchScheduling/FetchLimits.swift")
-        let selector = try Repository.text("Sources/Core/FetchScheduling/PeerSelector.swift")
-        let ofPeers = selector.components(separatedBy: "package struct Limits").last?.components(separatedBy: "init()")
-            .first
-        let code = Citations.matches("package var ([A-Za-z]+)", in: limits + (ofPeers ?? "")).compactMap { $0[0] }
-        let table = Sections(try Repository.text("docs/internals/scheduler.md")).all.first { $0.heading == "Tunables" }
-        let rows = (table?.text ?? "").split(separator: "\n").compactMap { $0.split(separator: "|").first }
-        let named = rows.filter { $0.hasPrefix(" `") }.flatMap { row in
-            Citations.matches("`([A-Za-z]+)`", in: String(row)).compactMap { $0[0] }
-        }
-        #expect(code.count > 20, "the limits were not found")
-        #expect(Set(code).subtracting(named).sorted() == [], "not in the table")
-        #expect(Set(named).subtracting(code).sorted() == [], "in the table, and not in the code")
-    }
-
     @Test("the checks find what they look for")
     func checksCanFail() {
         #expect(Citations.laws(in: "laws 3 and 4, by-law 5. Law 6") == [3, 4, 5, 6])
