@@ -85,11 +85,14 @@ package struct LocatedChunk: Equatable, Sendable {
     package let expectsPeer: Bool
     /// The number of other nodes that are downloading the blob.
     package let downloaders: Int
+    /// `PeerSelector.slowdown` of the first peer in `sources`.
+    package let slowdown: Int
 
     package init(
         _ key: ChunkKey, _ sources: [FetchSource], hedgeAfter: Duration? = nil, again: Duration? = nil,
-        wait: Duration = .zero, expectsPeer: Bool = false, downloaders: Int = 0
+        wait: Duration = .zero, expectsPeer: Bool = false, downloaders: Int = 0, slowdown: Int = 1
     ) {
+        self.slowdown = slowdown
         self.downloaders = downloaders
         self.expectsPeer = expectsPeer
         self.key = key

@@ -9,6 +9,11 @@ struct PeerGauge {
     private var last: Duration = .zero
     private var measured: (rate: Double, at: Duration)?
 
+    /// `PeerSelector.slowdown`. A starved peer sends in bursts, so it is also measured for longer.
+    let slowdown: Int
+
+    init(slowdown: Int = 1) { self.slowdown = slowdown }
+
     func rate(now: Duration) -> Double? { measured.flatMap { now - $0.at < Self.lifetime ? $0.rate : nil } }
 
     /// Returns whether a measurement is complete.
@@ -18,7 +23,7 @@ struct PeerGauge {
         guard let since else { return false }
         if since - last > Self.period { (bytes, time) = (0, .zero) }
         (bytes, time) = (bytes + arrived, time + now - max(since, last))
-        guard time >= Self.period else { return false }
+        guard time >= Self.period * slowdown else { return false }
         measured = (Double(bytes) / (time / .seconds(1)), now)
         (bytes, time) = (0, .zero)
         return true
@@ -60,7 +65,7 @@ extension FetchScheduler {
             return false
         }
         // In a rollout, the other nodes have their share of the peer's link, and would all go to the registry too.
-        let link: Double = max(1, rate) * Double(1 + state.downloaders)
+        let link: Double = max(1, rate) * Double((1 + state.downloaders) * (gauges[name]?.slowdown ?? 1))
         let registry: Double = estimate(of: MeteredLink.registry(origin.registry)).bandwidth
         let saved = Double(limits.peerRangeBytes) * (1 / link - 1 / registry)
         return registry >= link * Self.outrunFactor && saved >= Self.outrunSeconds

@@ -107,6 +107,9 @@ extension FetchScheduler {
         }
         let mayAskPeers = peersMayBeAsked(for: key, now)
         states[key]?.downloaders = located.downloaders
+        if let name: NodeName = located.sources.first?.peer, gauges[name]?.slowdown ?? 1 != located.slowdown {
+            gauges[name] = PeerGauge(slowdown: located.slowdown)
+        }
         let offered: [FetchSource] = mayAskPeers ? located.sources : located.sources.filter { $0.peer == nil }
         let sources = outrunLast(placed(offered, for: key), for: key)
         states[key]?.sources = sources

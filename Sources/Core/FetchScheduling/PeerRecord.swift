@@ -46,6 +46,8 @@ struct PeerRecord: Sendable {
     var isRefusing: Bool = false
     /// Until then it is asked only when the registry fails or takes long.
     var tricklesUntil = Duration.zero
+    /// The time in which it counts as starved of CPU.
+    var starved: Range<Duration>?
     /// Its rate when readers last left it for the registry.
     var outrun: (rate: Double, at: Duration)?
     var quarantine: (reason: String, until: Duration)?

@@ -124,7 +124,9 @@ package struct PeerSearch: Sendable {
         let record: ContentRecord? = index.record(of: peer, about: item.blob)
         isSupplier = record?.probability(ofChunk: item.chunk, of: item.chunkCount) ?? 0 >= selector.limits.certain
         // A silent supplier of a document leaves time for the next one.
-        let limit: Duration = kind == .piece ? Self.pieceTime : kind == .document && role == .supplier ? wait : timeLeft
+        let share: Duration = wait * selector.slowdown(of: peer, now: now)
+        let limit: Duration =
+            kind == .piece ? Self.pieceTime : kind == .document && role == .supplier ? share : timeLeft
         return .ask(
             Request(
                 peer: peer, fetch: role == .parent && kind.isRelayed, wait: role == .supplier ? .zero : wait,

@@ -16,6 +16,8 @@ extension PeerSelector {
         package var expectsPeer: Bool = false
         /// See `LocatedChunk.downloaders`.
         var downloaders: Int = 0
+        /// See `LocatedChunk.slowdown`.
+        var slowdown: Int = 1
         /// Whether there are nodes above this one that are not asked to fetch, because they are busy or are asked for
         /// chunks that they have. They come between the peers to ask and the registry.
         var isBelowOthers = false
@@ -35,7 +37,8 @@ extension PeerSelector {
         package func located(_ key: ChunkKey, locals: [FetchSource] = []) -> LocatedChunk {
             LocatedChunk(
                 key, locals + sources + [.registry] + lastResort, hedgeAfter: hedgeAfter,
-                again: locals.isEmpty ? again : nil, wait: wait, expectsPeer: expectsPeer, downloaders: downloaders)
+                again: locals.isEmpty ? again : nil, wait: wait, expectsPeer: expectsPeer, downloaders: downloaders,
+                slowdown: slowdown)
         }
     }
 
@@ -116,11 +119,16 @@ extension PeerSelector {
         plan.sources += climbs.prefix(limits.candidates).map { .peer($0, fetch: true) }
         if plan.sources.isEmpty, !above.isEmpty, let next = known.nextFree(now) { plan.again = next - now }
         if plan.sources.isEmpty, plan.again == nil { plan.supplierReturns = supplierReturns(run, known, index, now) }
+        // A starved peer is briefly busy so often that readers wait for it too.
+        if plan.supplierReturns != nil {
+            plan.again = supplierReturns(run, known, index, now) { slowdown(of: $0, now: now) > 1 }
+        }
         if !free.isEmpty { plan.wait = limits.wait }
         plan.isBelowOthers = climbs.count < above.count
         let trickling = plan.sources.filter { source in source.peer.map { trickles($0, now) } == true }
         plan.sources.removeAll(where: trickling.contains)
         plan.lastResort += trickling
+        if let first: NodeName = plan.sources.first?.peer { plan.slowdown = slowdown(of: first, now: now) }
         addReserves(to: &plan, run, known, index, now, chosen: chosen)
         return plan
     }
@@ -136,19 +144,23 @@ extension PeerSelector {
 
     /// The time until a peer with the chunk is back from a short interruption: it is busy, or has failed once. Without
     /// this wait, one refused request would send the whole read-ahead window to the registry.
-    private func supplierReturns(_ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration)
-        -> Duration?
-    {
+    private func supplierReturns(
+        _ run: Item, _ known: SegmentNotes, _ index: ContentIndex, _ now: Duration,
+        where isAllowed: (NodeName) -> Bool = { _ in true }
+    ) -> Duration? {
         func end(_ name: NodeName) -> Duration? {
             guard let record = peers[name], !record.isQuarantined(now), now >= record.tricklesUntil else { return nil }
             if now < record.backOffUntil {
                 if isSuspect(name, now: now) { return now + limits.minBusy }
                 return record.backOffSpan <= limits.firstBackOff ? record.backOffUntil : nil
             }
-            return isProven(name) ? known.endOfBusy(name, timeout: limits.busyPatience, now) : nil
+            let slowdown: Int = slowdown(of: name, now: now)
+            guard isProven(name) || slowdown > 1 else { return nil }
+            return known.endOfBusy(name, timeout: limits.busyPatience * slowdown, now)
         }
         let suppliers: [ContentIndex.Supplier] = index.suppliers(
-            ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now, where: { end($0) != nil })
+            ofChunk: run.chunk, of: run.chunkCount, in: run.blob, for: own, now: now,
+            where: { isAllowed($0) && end($0) != nil })
         return suppliers.filter { $0.probability >= limits.certain }.compactMap { end($0.node) }.min().map { $0 - now }
     }
 
@@ -277,6 +289,8 @@ extension PeerSelector {
             fetch ? limits.minFetchHedge : plan.sources.count == 1 ? limits.minRegistryHedge : limits.minHedge
         plan.hedgeAfter = min(max(first, least), limits.maxHedge)
         plan.hedgeAfter? += min(transfer, limits.maxHedge)
+        // Another peer costs the registry nothing, and is asked as early as ever.
+        if plan.sources.count == 1 { plan.hedgeAfter? *= plan.slowdown }
         return plan
     }
 }

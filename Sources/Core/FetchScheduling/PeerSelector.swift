@@ -11,7 +11,7 @@ import Gossip
 ///
 /// A value without clock or I/O; one user at a time. Answers of peers are only advice: a lie costs time.
 package struct PeerSelector: Sendable {
-    /// docs/internals/scheduler.md says what each limit is for.
+    /// `make simulate` shows how a change affects large clusters.
     package struct Limits: Sendable, Equatable {
         // MARK: Memory
 
@@ -27,7 +27,7 @@ package struct PeerSelector: Sendable {
         /// Nodes that ask the same node above them for a segment. That node sends the segment so many times, and the
         /// tree of 1,000 nodes is five levels deep.
         package var fanOut = 4
-        /// A peer of another zone is asked first only if it is this many times quicker.
+        /// A peer of another zone is asked first only if it is this many times quicker. Such traffic costs money.
         package var zoneFactor = 4.0
         /// A peer at least this likely to hold the chunk is asked before our parent in the fetch tree.
         package var certain = 0.95
@@ -83,6 +83,11 @@ package struct PeerSelector: Sendable {
         package var minFetchHedge = Duration.seconds(1)
         /// Replaces `minHedge` when the second source is the registry. A node whose CPUs are busy often needs 100 ms.
         package var minRegistryHedge: Duration = .milliseconds(250)
+        /// A peer that reports a shortage of CPU time may be this many times slower in everything. Giving up on it would
+        /// only add handshakes to its work, and send all of its readers to the registry.
+        package var starvedSlowdown: Int = 4
+        /// The time for which such a report counts. Each response renews it, so a peer that hangs soon has the usual limits.
+        package var starvedFor: Duration = .seconds(5)
 
         package init() {}
     }
@@ -161,6 +166,7 @@ package struct PeerSelector: Sendable {
         _ peer: NodeName, bytes: Int, of blob: WireID, segment: UInt64, fetch: Bool, _ outcome: Outcome, now: Duration
     ) {
         let limits = limits
+        let slowdown: Int = slowdown(of: peer, now: now)
         change(peer, now) { $0.inFlight = max(0, $0.inFlight - bytes) }
         switch outcome {
         case .served(let came, let firstByte, let elapsed):
@@ -168,7 +174,7 @@ package struct PeerSelector: Sendable {
             note(blob, segment, now) { $0.noteServed(peer) }
             if outlook.noteServed(blob, by: peer) { troubles += 1 }
             // A parent sends chunks as they reach it, so its pace is that of the registry.
-            let isSlow = !fetch && PeerRecord.isSlow(came, elapsed - firstByte, limits)
+            let isSlow = !fetch && PeerRecord.isSlow(came, (elapsed - firstByte) / slowdown, limits)
             change(peer, now) { record in
                 if !isSlow { (record.failures, record.backOffUntil) = (0, .zero) }
                 record.isRefusing = false
@@ -216,7 +222,10 @@ package struct PeerSelector: Sendable {
             change(peer, now) { $0.isRefusing = true }
             backOff(peer, from: limits.stallBackOff, now)
         case .failed: backOff(peer, from: limits.firstBackOff, now)
-        case .stalled where peers[peer]?.lastServed.map({ now - $0 < limits.patience }) == true:
+        case .stalled where isNewlyStarved(peer, now):
+            // The request had the usual time limits, and gets another try with the longer ones.
+            noteBusy(peer, blob, segment, fetch: fetch, wish: limits.minBusy, now)
+        case .stalled where peers[peer]?.lastServed.map({ now - $0 < limits.patience * slowdown }) == true:
             // The peer completed another request while this one waited, so it is overloaded and not hung. Only this
             // segment goes elsewhere.
             note(blob, segment, now) { notes in
@@ -224,6 +233,7 @@ package struct PeerSelector: Sendable {
                 notes.noteAbsent(peer, until: now + limits.stallBackOff)
             }
         case .stalled: noteStalled(peer, blob, segment, now)
+        case .trickled(let lag) where slowdown > 1 && lag < limits.minFetchHedge * slowdown: break
         case .trickled(let lag):
             // The span is longer than the wait was. Otherwise two such peers would take turns at holding a reader up.
             let span = max(limits.stallBackOff, min(lag, limits.stallBackOff) * 4)
@@ -235,7 +245,7 @@ package struct PeerSelector: Sendable {
             // A silent peer counts as stalled. Otherwise a quick second source would hide for ever that the first gives
             // nothing. A peer that gave something else meanwhile is only slow.
             let lastServed = peers[peer]?.lastServed
-            if silence >= limits.minFetchHedge, lastServed.map({ now - $0 >= silence }) ?? true {
+            if silence >= limits.minFetchHedge * slowdown, lastServed.map({ now - $0 >= silence }) ?? true {
                 noteStalled(peer, blob, segment, now)
             } else if !fetch {
                 change(peer, now) { record in
@@ -251,9 +261,10 @@ package struct PeerSelector: Sendable {
         _ peer: NodeName, _ blob: WireID, _ segment: UInt64, fetch: Bool, wish: Duration, _ now: Duration
     ) {
         let limits = limits
+        let timeout: Duration = limits.busyPatience * slowdown(of: peer, now: now)
         note(blob, segment, now) { notes in
             let span = notes.noteBusy(peer, wish: wish, longest: limits.maxBusy, now: now)
-            if fetch, span >= limits.busyPatience {
+            if fetch, span >= timeout {
                 notes.notePassed(peer, until: now + limits.passedFor)
             }
         }
@@ -269,6 +280,25 @@ package struct PeerSelector: Sendable {
     package mutating func noteSilent(_ peer: NodeName, now: Duration) {
         backOff(peer, from: limits.stallBackOff, now)
         noteTimeout(of: peer, now: now)
+    }
+
+    /// Notes that a response of the peer has reported a shortage of CPU time.
+    package mutating func noteStarved(_ peer: NodeName, now: Duration) {
+        change(peer, now) { [end = now + limits.starvedFor] record in
+            let since: Duration? = record.starved.flatMap { $0.contains(now) ? $0.lowerBound : nil }
+            record.starved = (since ?? now)..<end
+        }
+    }
+
+    /// The factor for all time limits of requests to the peer.
+    package func slowdown(of peer: NodeName, now: Duration) -> Int {
+        peers[peer]?.starved.map { now < $0.upperBound } == true ? limits.starvedSlowdown : 1
+    }
+
+    /// Whether a request that times out now was sent before the peer reported its shortage. Connecting and the first
+    /// byte each take `patience` at most.
+    private func isNewlyStarved(_ peer: NodeName, _ now: Duration) -> Bool {
+        peers[peer]?.starved.map { now < min($0.upperBound, $0.lowerBound + limits.wait + limits.patience * 2) } == true
     }
 
     /// Notes that a peer has introduced itself (`Introductions`). It gets back the segments of the blob that it could not

@@ -140,7 +140,8 @@ package final class ClusterNode: Sendable {
                     dependencies.clusterMetrics.receivedWireBytes.increment(by: bytes)
                     if view.isInOtherZone(peer) { dependencies.clusterMetrics.crossZoneBytes.increment(by: bytes) }
                 },
-                onTimeout: { view.noteTimeout(of: $0) })
+                onTimeout: { view.noteTimeout(of: $0) }, onStarved: { view.noteStarved($0) },
+                slowdown: { view.slowdown(of: $0) })
         }
         client = makeClient(.init())
         let waiting = WaitingRoom()

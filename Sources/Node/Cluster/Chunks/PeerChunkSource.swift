@@ -124,7 +124,7 @@ package final class PeerChunkSource: PeerFetcher {
                 return end
             } catch {
                 view.metrics.noteFetchError(Self.source, error.reason)
-                note(outcome(of: error, pace.withLock { $0 }))
+                note(outcome(of: error, pace.withLock { $0 }, from: name, begun: begun))
                 var end = RangeEnd(
                     Self.source, failure: .transient(retryAfter: nil), word: error.reason,
                     isError: error.code != .cancelled)
@@ -213,10 +213,14 @@ package final class PeerChunkSource: PeerFetcher {
         }
     }
 
-    private func outcome(of error: PeerError, _ pace: PeerPace) -> PeerSelector.Outcome {
+    private func outcome(of error: PeerError, _ pace: PeerPace, from peer: NodeName, begun: Duration)
+        -> PeerSelector.Outcome
+    {
         switch error.code {
         case .cancelled: pace.cancellation(now: now)
         case .timeout: .stalled
+        // The handshake of a starved peer has timed out. A refused connection fails at once.
+        case .unreachable where now - begun >= .seconds(1) && view.slowdown(of: peer) > 1: .stalled
         case .peerOverloaded: .peerOverloaded
         // The request never left this node.
         case .overloaded: .cancelled(silence: .zero)

@@ -16,9 +16,9 @@ extension ClusterView {
             }
             Task {
                 var result: PeerSelector.ProbeResult = .answered
-                if await client.ignoresProbe(endpoint, inSmallPackets: false, within: PeerSelector.probeTime) {
-                    let isSilent = await client.ignoresProbe(
-                        endpoint, inSmallPackets: true, within: PeerSelector.probeTime)
+                let time: Duration = PeerSelector.probeTime * slowdown(of: peer)
+                if await client.ignoresProbe(endpoint, inSmallPackets: false, within: time) {
+                    let isSilent = await client.ignoresProbe(endpoint, inSmallPackets: true, within: time)
                     result = isSilent ? .silent : .onlySmall
                 }
                 state.withLock { [now, result] in $0.selector.noteProbe(of: peer, result, now: now) }

@@ -109,11 +109,16 @@ final class ClusterView: Sendable {
         metrics.events.note(.peerQuarantined, "\(peer)", detail)
     }
 
+    func noteStarved(_ peer: NodeName) { state.withLock { $0.selector.noteStarved(peer, now: now) } }
+
+    /// The factor for the time limits of requests to the peer.
+    func slowdown(of peer: NodeName) -> Int { state.withLock { $0.selector.slowdown(of: peer, now: now) } }
+
     /// Counts a failed request for metadata. A peer that let it time out is skipped by every kind of transfer, unless it
     /// was allowed to wait, or had too little time.
     func noteFailure(_ error: PeerError, of peer: NodeName, wait: Duration, within time: Duration) {
         metrics.noteFetchError("peer", error.reason)
-        guard error.code == .timeout, wait == .zero, time >= .seconds(1) else { return }
+        guard error.code == .timeout, wait == .zero, time >= .seconds(1) * slowdown(of: peer) else { return }
         state.withLock { [now] in $0.selector.noteSilent(peer, now: now) }
     }
 

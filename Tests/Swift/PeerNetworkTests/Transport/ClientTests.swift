@@ -4,6 +4,7 @@ import HTTPTransfer
 import PKI
 import PeerNetwork
 import PeerTestSupport
+import Synchronization
 import TestSupport
 import Testing
 
@@ -68,6 +69,25 @@ import Testing
             try await client.perform(silent, to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
         }
         #expect(try await !call(client, server.endpoint).get().isConnectionReused)
+        #expect(try await call(client, server.endpoint).get().isConnectionReused)
+        await client.shutDown()
+        await server.stop()
+    }
+
+    @Test func aPeerThatReportsStarvationDuringACallKeepsItsConnections() async throws {
+        let server = try await TestServer(try await pki.store("b"), handler: SlowHandler())
+        // The factor is 1 at the start of the first three calls, and has grown when the third times out.
+        let factors = Mutex([1, 1, 1])
+        let client = PeerHTTP(
+            store: try await pki.store("a"), slowdown: { _ in factors.withLock { $0.popLast() ?? 4 } })
+        async let first = call(client, server.endpoint)
+        async let second = call(client, server.endpoint)
+        for result in await [first, second] { #expect(try result.get().head.status == 200) }
+        var silent = PeerHTTP.Call(.get, "/v1/silent")
+        silent.timeouts = PeerHTTP.timeouts(connect: .seconds(30), firstByte: .milliseconds(100))
+        await #expect(throws: PeerError.self) {
+            try await client.perform(silent, to: server.endpoint, try client.begin(), sink: .collecting(limit: 99))
+        }
         #expect(try await call(client, server.endpoint).get().isConnectionReused)
         await client.shutDown()
         await server.stop()

@@ -57,27 +57,33 @@ package final class PeerClient: Sendable {
     /// Limit of peers whose links are remembered. Beyond it, all are measured anew.
     private static let maxLinks: Int = 4096
     private let onReceived: @Sendable (_ wireBytes: UInt64, _ from: NodeName) -> Void
+    private let onStarved: @Sendable (NodeName) -> Void
 
     /// Bytes of chunks and parts that each peer has delivered.
     package var receivedBytes: [NodeName: PeerBytes] { received.withLock { $0 } }
 
     /// `onReceived` gets the body bytes of each response with chunks or a part, as they were sent. It must not block.
-    /// `onTimeout` is as for `PeerHTTP`.
+    /// `onTimeout` and `slowdown` are as for `PeerHTTP`. `onStarved` is called for a response that reports a shortage of
+    /// CPU time, and must not block either.
     package init(
         store: IdentityStore, limits: Limits = Limits(), observer: @escaping PeerTransportObserver = { _ in },
         onReceived: @escaping @Sendable (_ wireBytes: UInt64, _ from: NodeName) -> Void = { _, _ in },
-        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in }
+        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in },
+        onStarved: @escaping @Sendable (NodeName) -> Void = { _ in },
+        slowdown: @escaping @Sendable (NodeName) -> Int = { _ in 1 }
     ) {
+        self.onStarved = onStarved
         self.limits = limits
         self.onReceived = onReceived
-        bulk = PeerHTTP(store: store, limits: limits.chunks, observer: observer, onTimeout: onTimeout)
+        bulk = PeerHTTP(
+            store: store, limits: limits.chunks, observer: observer, onTimeout: onTimeout, slowdown: slowdown)
         reports = PeerHTTP(store: store, limits: limits.chunks, observer: observer)
         messages = PeerHTTP(
             store: store,
             limits: TransferLimits(
                 onDemandPerOrigin: 4, prefetchPerOrigin: 2, maxIdleConnections: limits.idleGossipConnections,
                 maxHeaderCount: 32, maxHeaderBytes: 8192),
-            observer: observer, onTimeout: onTimeout)
+            observer: observer, onTimeout: onTimeout, slowdown: slowdown)
     }
 
     /// The bytes per second at which a peer's responses have lately crossed the link; nil until that is known.
@@ -131,16 +137,22 @@ package final class PeerClient: Sendable {
         http.timeouts = PeerHTTP.timeouts(connect: limits.connect, firstByte: firstByte)
         let response = ChunkResponse(limit: limit, link: link(from: peer.name), frames: frames, sink: sink)
         defer { response.end() }
+        let receiver = TransferSink(
+            head: { [self] head in
+                reportIfStarved(head, of: peer.name)
+                return response.begin(head)
+            }, body: { response.take($0) })
         let result: TransferResult
         do throws(PeerError) {
-            result = try await bulk.perform(
-                http, to: peer, handle, sink: TransferSink(head: { response.begin($0) }, body: { response.take($0) }))
+            result = try await bulk.perform(http, to: peer, handle, sink: receiver)
         } catch {
             onReceived(error.bytesDelivered, peer.name)
             throw error
         }
         onReceived(result.bytesReceived, peer.name)
         let head = result.head
+        // A long body may have outlasted the first report.
+        reportIfStarved(head, of: peer.name)
         switch head.status {
         case 200:
             guard response.isAccepted else {
@@ -299,10 +311,16 @@ package final class PeerClient: Sendable {
         http.body = body
         http.timeouts = PeerHTTP.timeouts(
             connect: connect ?? min(limits.connect, total ?? limits.connect), firstByte: limits.firstByte, total: total)
-        return try await messages.perform(http, to: peer, try messages.begin(), sink: .collecting(limit: limit))
+        let result = try await messages.perform(http, to: peer, try messages.begin(), sink: .collecting(limit: limit))
+        reportIfStarved(result.head, of: peer.name)
+        return result
     }
 
     // MARK: Fields of answers
+
+    private func reportIfStarved(_ head: ResponseHead, of peer: NodeName) {
+        if head.first(PeerProtocol.starvedField) == "1" { onStarved(peer) }
+    }
 
     private static func residency(_ head: ResponseHead) -> PeerResidency? {
         head.first(PeerProtocol.residencyField).flatMap { PeerResidency(headerValue: $0) }

@@ -175,4 +175,5 @@ package enum PeerProtocol {
     package static let suppliersField = "Chunkd-Holders"
     package static let reasonField = "Chunkd-Reason"
     package static let chunksField = "Chunkd-Chunks"
+    package static let starvedField = "Chunkd-Starved"
 }

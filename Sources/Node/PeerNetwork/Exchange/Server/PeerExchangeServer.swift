@@ -41,6 +41,7 @@ package final class PeerExchangeServer: PeerRequestHandler {
     private let spanIDs: @Sendable () -> SpanID
     private let budget = Mutex(RequestBudget(RequestBudget.Limits()))
     private let deliveries = Mutex(DeliveryGauge())
+    private let starvation = StarvationMonitor()
     private let start = ContinuousClock.now
 
     /// Time after which an idle connection is closed that carried a mount request. A mounting node asks again within
@@ -104,7 +105,11 @@ package final class PeerExchangeServer: PeerRequestHandler {
             call = .chunks(wanted)
             asked.call = call
         }
-        return await respond(to: request, call, asked)
+        // Gossip never stops, and would keep an idle node measuring.
+        if ![.gossip, .report, .retain].contains(call.kind) { starvation.measure() }
+        var response: PeerResponse = await respond(to: request, call, asked)
+        if starvation.isStarved { response.headers.append((PeerProtocol.starvedField, "1")) }
+        return response
     }
 
     /// A request that is being answered.

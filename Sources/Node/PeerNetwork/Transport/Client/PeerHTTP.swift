@@ -53,15 +53,19 @@ package final class PeerHTTP: Sendable {
     private let limits: TransferLimits
     private let observer: PeerTransportObserver
     private let onTimeout: @Sendable (NodeName) -> Void
+    private let slowdown: @Sendable (NodeName) -> Int
     private let state = Mutex(State())
 
     /// `limits` bounds concurrent calls per peer and priority, and idle connections in total. `onTimeout` is called when
-    /// a peer has let a call wait in vain for a second or more. It must not block.
+    /// a peer has let a call wait in vain for a second or more. `slowdown` is the present factor for a peer's time limits,
+    /// apart from the total. Neither may block.
     package init(
         store: IdentityStore, limits: TransferLimits = TransferLimits(),
         observer: @escaping PeerTransportObserver = { _ in },
-        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in }
+        onTimeout: @escaping @Sendable (NodeName) -> Void = { _ in },
+        slowdown: @escaping @Sendable (NodeName) -> Int = { _ in 1 }
     ) {
+        self.slowdown = slowdown
         self.onTimeout = onTimeout
         self.store = store
         self.limits = limits
@@ -101,10 +105,15 @@ package final class PeerHTTP: Sendable {
     ) async throws(PeerError) -> TransferResult {
         let tls = PeerTLS(expected: peer.name, identity: handle.identity)
         let (pool, start): (UInt64?, ContinuousClock.Instant) = (state.withLock { $0.pools[peer.name]?.number }, .now)
+        let factor: Int = slowdown(peer.name)
+        var timeouts: TransferTimeouts = call.timeouts
+        timeouts.connect *= factor
+        timeouts.firstByte *= factor
+        timeouts.progressWindow *= factor
         var request = TransferRequest(
             call.method, url: "https://\(Self.host(of: peer.name, pool: pool))\(call.target)", headers: call.headers,
             body: call.body.map { .bytes($0) } ?? .none, priority: call.priority,
-            connectTo: peer.address.text, tls: tls, timeouts: call.timeouts)
+            connectTo: peer.address.text, tls: tls, timeouts: timeouts)
         (request.bufferSize, request.usesSmallPackets) = (call.bufferSize, call.usesSmallPackets)
         (request.usesNewConnection, request.replacesDeadConnection) = (call.usesNewConnection, true)
         let id = state.withLock { state in
@@ -123,10 +132,14 @@ package final class PeerHTTP: Sendable {
             return result
         } catch {
             let isTimeout: Bool = [.firstByteTimeout, .progressTimeout, .totalTimeout].contains(error.code)
-            if isTimeout || error.code == .connectTimeout, .now - start >= .seconds(1) { onTimeout(peer.name) }
             let isSilent: Bool =
-                isTimeout || error.code == .cancelled && error.bytesDelivered == 0 && .now - start >= Self.silence
-            if isSilent { abandonConnections(to: peer.name, at: id) }
+                isTimeout
+                || error.code == .cancelled && error.bytesDelivered == 0 && .now - start >= Self.silence * factor
+            // A peer that has meanwhile asked for more time is reachable. A probe or new connections would add to its work.
+            if slowdown(peer.name) <= factor {
+                if isTimeout || error.code == .connectTimeout, .now - start >= .seconds(1) { onTimeout(peer.name) }
+                if isSilent { abandonConnections(to: peer.name, at: id) }
+            }
             let failure = tls.failure
             if let failure {
                 observer(
