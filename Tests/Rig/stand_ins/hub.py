@@ -72,6 +72,7 @@ class Options:
     cold: float = 0  # as a caching proxy, it answers for a revision or a large file so many seconds after the first request
     drops_link: bool = False  # listings lose their Link header
     expired: bool = False  # every token is refused, with the reason
+    storage_version: int = 1  # with 2, large files have a Xet hash and no SHA-256. That the hash is their ETag is an assumption
     renamed: dict[str, str] = dataclasses.field(default_factory=dict)
 
 
@@ -85,14 +86,14 @@ class File:
 
     @staticmethod
     @functools.cache
-    def read(source: Path) -> "File":
-        size = source.stat().st_size
+    def read(source: Path, is_sha256: bool = False) -> "File":
+        size, identify = source.stat().st_size, long_git_id if is_sha256 else git_id
         with source.open("rb") as stream:
             sha256 = hashlib.file_digest(stream, "sha256").hexdigest()
         if size < LFS_SIZE and not (size and source.suffix in LFS_SUFFIXES):
-            return File(source, size, git_id(source.read_bytes()), sha256, None)
+            return File(source, size, identify(source.read_bytes()), sha256, None)
         pointer = f"version https://git-lfs.github.com/spec/v1\noid sha256:{sha256}\nsize {size}\n".encode()
-        return File(source, size, git_id(pointer), sha256, len(pointer))
+        return File(source, size, identify(pointer), sha256, len(pointer))
 
 
 @dataclasses.dataclass
@@ -131,6 +132,10 @@ def git_id(content: bytes) -> str:
     return hashlib.sha1(b"blob %d\0" % len(content) + content).hexdigest()
 
 
+def long_git_id(content: bytes) -> str:
+    return hashlib.sha256(b"blob %d\0" % len(content) + content).hexdigest()
+
+
 class Hub:
     """Serves on background threads from the moment it is created."""
 
@@ -158,12 +163,14 @@ class Hub:
             server.shutdown()
             server.server_close()
 
-    def commit(self, repository: str, directory: Path | str, ref: str = "main", entries: Sequence[Json] = ()) -> str:
-        """Publishes a directory, which must not change afterwards. `entries` are added to its listing as they are."""
+    def commit(self, repository: str, directory: Path | str, ref: str = "main", entries: Sequence[Json] = (),
+               is_sha256: bool = False) -> str:
+        """Publishes a directory, which must not change afterwards. `entries` are added to its listing as they are. `is_sha256` selects
+        git's SHA-256 object format."""
         paths = sorted(path for path in Path(directory).rglob("*") if path.is_file())
-        files = {str(path.relative_to(directory)): File.read(path.resolve()) for path in paths}
+        files = {str(path.relative_to(directory)): File.read(path.resolve(), is_sha256) for path in paths}
         content = json.dumps([repository, {path: file.oid for path, file in files.items()}, entries])
-        commit = Commit(git_id(content.encode()), files, entries)
+        commit = Commit((long_git_id if is_sha256 else git_id)(content.encode()), files, entries)
         self.objects |= {file.sha256: file for file in files.values()}
         target = self.repositories.setdefault(repository, Repository())
         target.commits.append(commit)
@@ -365,7 +372,7 @@ class HubHandler(Handler):
             (rf"/api/{API_NAME}/auth-check", self.auth_check),
             (rf"/api/{API_NAME}/revision/([^/]+)", self.info),
             (rf"/api/{API_NAME}", self.info),
-            (rf"/api/resolve-cache/{API_NAME}/([0-9a-f]{{40}})/(.+)", self.resolve),
+            (rf"/api/resolve-cache/{API_NAME}/([0-9a-f]{{40}}|[0-9a-f]{{64}})/(.+)", self.resolve),
             (rf"/{NAME}/resolve/([^/]+)/(.+)", self.resolve),
         ]:
             if match := re.fullmatch(pattern, self.url.path):
@@ -436,7 +443,9 @@ class HubHandler(Handler):
 
     def entry(self, path: str, file: File) -> Json:
         entry: Json = {"type": "file", "oid": file.oid, "size": file.size, "path": path}
-        if file.pointer_size:
+        if file.pointer_size and self.hub.options.storage_version == 2:
+            entry["xetHash"] = file.sha256[::-1] if self.has_access else STARS
+        elif file.pointer_size:
             is_masked = self.hub.options.mask_sha256 and not self.has_access
             entry["lfs"] = {"oid": STARS if is_masked else file.sha256, "size": file.size, "pointerSize": file.pointer_size}
             if self.hub.options.redirect:
@@ -502,7 +511,8 @@ class HubHandler(Handler):
             expires = str(math.ceil(time.time() + options.expiry))
             bound = {"Range": self.headers["Range"]} if options.bound and self.headers["Range"] else {}
             query = urlencode({"file": path, "Expires": expires, "Signature": self.hub.signature(file.sha256, expires)} | bound)
-            self.common_headers |= {"X-Linked-ETag": f'"{file.sha256}"', "X-Linked-Size": file.size, "Accept-Ranges": "bytes"}
+            etag = file.sha256[::-1] if options.storage_version == 2 else file.sha256
+            self.common_headers |= {"X-Linked-ETag": f'"{etag}"', "X-Linked-Size": file.size, "Accept-Ranges": "bytes"}
             self.common_headers |= {"X-Xet-Hash": file.sha256[::-1], "X-Xet-Refresh-Route": f"{self.hub.endpoint}/xet-read-token"}
             cdn = self.hub.cdn_by_host.get(self.headers["Host"], self.hub.cdn)
             self.redirect(302, f"{cdn}/objects/{file.sha256}?{query}")

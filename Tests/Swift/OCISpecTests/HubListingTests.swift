@@ -35,6 +35,46 @@ import Testing
         }
     }
 
+    @Test func gitIDsHaveTheLengthOfEitherFormat() throws {
+        let long = String(repeating: "a", count: 64)
+        #expect(try listing([Self.git("a", oid: long)]).selected(by: .all).map(\.gitID) == [long])
+        #expect(try JSONDecoder().decode(HubRevision.self, from: Data(#"{"sha":"\#(long)"}"#.utf8)).commit == long)
+        #expect(try Reference("hf://o/m@" + long).namesCommit)
+        for count in [39, 41, 63, 65] { #expect(!HubRevision.isGitID(String(repeating: "a", count: count))) }
+    }
+
+    @Test func aFileWithoutSHA256IsRefusedOnlyIfItIsSelected() throws {
+        let xet = #"{"type":"file","path":"w","size":9,"oid":"\#(String(repeating: "a", count: 40))","xetHash":"c"}"#
+        let listing = try listing([xet, Self.git("README.md")])
+        let error = #expect(throws: OCISpecError.self) { try listing.selected(by: .all) }
+        #expect(error?.message.contains("storage version 2") == true)
+        let small: [HubFile] = try listing.selected(by: try FileSelection(include: ["README.md"]))
+        #expect(listing.witnesses(for: small).map(\.path) == ["w"])
+    }
+
+    @Test func headerFieldsTellHowAFileIsVerified() throws {
+        let (short, long) = (String(repeating: "a", count: 40), String(repeating: "b", count: 64))
+        let (hash, digest) = (String(repeating: "c", count: 64), try #require(Digest(hex: long)))
+        func content(commit: String, tag: String?, xet: String? = nil, size: Int = 1) -> HubFile.Content? {
+            let fields: [String: String?] = [
+                "X-Repo-Commit": commit, "X-Linked-ETag": tag.map { "\"\($0)\"" }, "X-Xet-Hash": xet,
+                "X-Linked-Size": "\(size)",
+            ]
+            return HubFile(path: "a") { fields[$0] ?? nil }?.content
+        }
+        #expect(content(commit: short, tag: short) == .git(id: short))
+        #expect(content(commit: short, tag: long) == .lfs(digest))
+        #expect(content(commit: long, tag: long, size: 10 << 20) == .git(id: long))
+        #expect(content(commit: long, tag: long, size: (10 << 20) + 1) == .lfs(digest))
+        #expect(content(commit: short, tag: nil) == nil)
+        for commit in [short, long] {
+            #expect(content(commit: commit, tag: long, xet: hash) == .lfs(digest))
+            #expect(content(commit: commit, tag: hash, xet: hash) == .xet(tag: hash))
+            #expect(content(commit: commit, tag: short, xet: hash) == .xet(tag: short))
+            #expect(content(commit: commit, tag: nil, xet: hash) == .xet(tag: hash))
+        }
+    }
+
     @Test func endlessPagingEnds() throws {
         var listing = HubListing()
         for _ in 0..<HubListing.maxPages { try listing.add(page: []) }

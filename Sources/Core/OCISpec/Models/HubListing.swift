@@ -19,7 +19,7 @@ package struct HubRevision: Decodable, Sendable {
         let container: KeyedDecodingContainer<CodingKeys> = try decoder.container(keyedBy: CodingKeys.self)
         commit = try container.decode(String.self, forKey: .sha)
         guard Self.isGitID(commit) else {
-            throw OCISpecError(.invalidDocument, "commit \(OCISpecError.quote(commit)) is not 40 hex digits")
+            throw OCISpecError(.invalidDocument, "commit \(OCISpecError.quote(commit)) is not 40 or 64 hex digits")
         }
         paths = (try? container.decode([Sibling].self, forKey: .siblings))?.compactMap(\.rfilename) ?? []
         // `gated` is false, or the way in which requests for access are approved.
@@ -30,8 +30,9 @@ package struct HubRevision: Decodable, Sendable {
         isRestricted = flags.contains(true) ? true : flags.contains(nil) ? nil : false
     }
 
+    /// Whether it is an object id of a repository in git's SHA-1 or SHA-256 format.
     package static func isGitID(_ text: String) -> Bool {
-        text.utf8.count == 40 && text.utf8.allSatisfy { $0.lowerHexValue != nil }
+        [40, 64].contains(text.utf8.count) && text.utf8.allSatisfy { $0.lowerHexValue != nil }
     }
 }
 
@@ -43,6 +44,8 @@ package struct HubFile: Hashable, Sendable {
         case lfs(Digest)
         /// A large file whose SHA-256 the listing masks.
         case hidden
+        /// A large file of the Hub's storage version 2, which has no SHA-256. `tag` names it, and verifies nothing.
+        case xet(tag: String)
     }
 
     package let path: String
@@ -55,6 +58,7 @@ package struct HubFile: Hashable, Sendable {
 
     package var gitID: String? { if case .git(let id) = content { id } else { nil } }
     package var digest: Digest? { if case .lfs(let digest) = content { digest } else { nil } }
+    package var xetTag: String? { if case .xet(let tag) = content { tag } else { nil } }
 }
 
 /// The files of a commit, collected page by page. Value type.
@@ -77,6 +81,7 @@ package struct HubListing: Sendable {
         fileprivate let size: Size?
         fileprivate let oid: String?
         fileprivate let lfs: Pointer?
+        fileprivate let xetHash: String?
     }
 
     /// Limit of one page in bytes. The Hub sends 1,000 entries of about 300 bytes.
@@ -127,6 +132,9 @@ package struct HubListing: Sendable {
             throw invalid(entry.path, "has no valid size")
         }
         guard let pointer = entry.lfs else {
+            if let hash = entry.xetHash {
+                return HubFile(path: entry.path, size: size, content: .xet(tag: String(hash.prefix(64))))
+            }
             guard let id = entry.oid, HubRevision.isGitID(id) else { throw invalid(entry.path, "has no valid git id") }
             return HubFile(path: entry.path, size: size, content: .git(id: id))
         }
@@ -147,6 +155,12 @@ package struct HubListing: Sendable {
         for file in chosen {
             do throws(FileList.Invalid) { try FileList.check(path: file.path) } catch {
                 throw OCISpecError(.invalidDocument, error.description)
+            }
+            guard file.xetTag == nil else {
+                throw Self.invalid(
+                    file.path,
+                    "has no SHA-256, since its repository uses the Hub's storage version 2, and so cannot be mounted. "
+                        + "Download it with the Hub's client, directly or through the Hub service")
             }
             let limit: UInt64 = file.gitID == nil ? Limits.maxFileSize : Self.maxGitBytes
             guard file.size <= limit else {

@@ -160,14 +160,25 @@ private func listElements(_ text: Substring) -> [Substring] {
 }
 
 extension HubFile {
-    /// From the header fields of the Hub's answer about a file. Nil if they do not allow verifying it.
+    /// The Hub never stores a larger file in git: huggingface_hub's `_MAX_REGULAR_FILE_SIZE`.
+    private static let maxRegularBytes: UInt64 = 10 << 20
+
+    /// From the header fields of the Hub's answer about a file. Nil if they do not identify it.
+    ///
+    /// In a repository of git's SHA-256 format, a tag does not show whether it is a git id or a digest. A file that git
+    /// could store is then taken for such a one, and its content may match the tag in either way.
     package init?(path: String, describedBy field: (String) -> String?) {
         guard let size: UInt64 = (field("X-Linked-Size") ?? field("Content-Length")).flatMap({ UInt64($0) }),
-            let tag: String = field("X-Linked-ETag") ?? field("ETag")
+            size <= Limits.maxFileSize
         else { return nil }
-        let id: String = tag.trimmingPrefix("W/").filter { $0 != "\"" }
-        if let digest = Digest(hex: id), size <= Limits.maxFileSize {
+        let id: String = (field("X-Linked-ETag") ?? field("ETag") ?? "").trimmingPrefix("W/").filter { $0 != "\"" }
+        let xetHash: String? = field("X-Xet-Hash").flatMap { Digest(hex: $0)?.hex }
+        let mayBeGitID: Bool =
+            xetHash == nil && field("X-Repo-Commit")?.utf8.count == 64 && size <= Self.maxRegularBytes
+        if let digest = Digest(hex: id), id != xetHash, !mayBeGitID {
             self.init(path: path, size: size, content: .lfs(digest))
+        } else if let xetHash {
+            self.init(path: path, size: size, content: .xet(tag: HubRevision.isGitID(id) ? id : xetHash))
         } else if HubRevision.isGitID(id), size <= HubListing.maxGitBytes {
             self.init(path: path, size: size, content: .git(id: id))
         } else {

@@ -28,7 +28,7 @@ struct FileCall: Sendable {
         self.grant = grant
         self.relay = relay
         self.isLinked = isLinked
-        etag = "\"\(grant.file.gitID ?? grant.file.digest?.hex ?? "")\""
+        etag = "\"\(grant.file.gitID ?? grant.file.digest?.hex ?? grant.file.xetTag ?? "")\""
         conditions = HubConditions(etag: etag, field: call.field)
         let hasRange: Bool = call.method == "GET" && conditions.allowsRange
         range = HubRange(hasRange ? call.field("range") : nil, size: grant.file.size)
@@ -40,7 +40,7 @@ struct FileCall: Sendable {
 
     /// The Hub's client downloads from where its HEAD leads. Other callers of GET may not follow a redirect.
     var needsLink: Bool {
-        !isLinked && (isHead || grant.file.digest != nil && Self.redirectedAgents.contains { agent.hasPrefix($0) })
+        !isLinked && (isHead || grant.file.gitID == nil && Self.redirectedAgents.contains { agent.hasPrefix($0) })
     }
 
     // MARK: - The response
@@ -51,7 +51,7 @@ struct FileCall: Sendable {
 
     /// What the Hub's redirect tells of a file.
     var linked: Headers {
-        [("X-Linked-ETag", etag)] + (grant.file.digest == nil ? [] : [("X-Linked-Size", "\(grant.file.size)")])
+        [("X-Linked-ETag", etag)] + (grant.file.gitID != nil ? [] : [("X-Linked-Size", "\(grant.file.size)")])
     }
 
     var headers: Headers {

@@ -75,11 +75,15 @@ final class FileBody: StreamedBody {
 }
 
 /// A range that is passed on as it arrives from the origin. It counts against an allowance, since a slow client leaves
-/// all of it in memory.
+/// a whole window of it in memory.
 final class RelayedBody: StreamedBody {
+    /// The bytes of one request to the origin. The next is made when the client has taken them.
+    static let windowBytes: Int = 8 << 20
+
     private final class Inbox: Sendable {
         let state: Mutex<(bytes: [UInt8], failure: (any Error)?)> = Mutex(([], nil))
         let news = Signal()
+        let taken = Signal()
     }
 
     private let inbox = Inbox()
@@ -93,9 +97,14 @@ final class RelayedBody: StreamedBody {
         self.share = share
         task = Task { [inbox] in
             do {
-                try await relay.stream(range, of: grant) { piece in
-                    inbox.state.withLock { $0.bytes.append(contentsOf: piece) }
-                    inbox.news.wake()
+                for start in stride(from: range.lowerBound, to: range.upperBound, by: Self.windowBytes) {
+                    await inbox.taken.wait { inbox.state.withLock { $0.bytes.isEmpty } }
+                    try Task.checkCancellation()
+                    let end: UInt64 = min(range.upperBound, start + UInt64(Self.windowBytes))
+                    try await relay.stream(start..<end, of: grant) { piece in
+                        inbox.state.withLock { $0.bytes.append(contentsOf: piece) }
+                        inbox.news.wake()
+                    }
                 }
             } catch {
                 if !Task.isCancelled { onFailure(error) }
@@ -117,6 +126,7 @@ final class RelayedBody: StreamedBody {
     func next() async -> ByteBuffer? {
         // `onFailure` has reported the error.
         guard (try? await awaitBytes()) != nil else { return nil }
+        defer { inbox.taken.wake() }
         return inbox.state.withLock { state in
             defer { state.bytes = [] }
             return ByteBuffer(bytes: state.bytes)

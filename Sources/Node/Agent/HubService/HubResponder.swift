@@ -16,7 +16,7 @@ struct HubResponder: HTTPResponder {
 
     /// How long a small range waits for the node's copy before it is relayed.
     private static let nodeTimeout: Duration = .seconds(3)
-    /// How long a small file waits for other clients to take theirs. Older clients do not retry after a 429.
+    /// How long a response waits for other clients to take theirs. Older clients do not retry after a 429.
     private static let memoryTimeout: Duration = .seconds(5)
 
     private let images: ImageService
@@ -104,16 +104,23 @@ struct HubResponder: HTTPResponder {
     private func body(_ request: FileCall) async throws -> (any StreamedBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
         let client: String = request.call.addresses.client ?? ""
-        guard request.grant.file.digest != nil else {
-            let end: ContinuousClock.Instant = .now + Self.memoryTimeout
-            repeat {
-                if let share = memory.take(Int(request.grant.file.size), for: client) {
-                    let small = SmallDelivery(request.bytes, of: request.grant, request.relay, share)
-                    return try await FileBody(small, onFailure: onFailure)
-                }
-                try await Task.sleep(for: .milliseconds(50))
-            } while .now < end
-            return nil
+        func relaying(_ share: FairAllowance.Share) async throws -> RelayedBody {
+            let body = RelayedBody(request.bytes, of: request.grant, request.relay, share, onFailure: onFailure)
+            try await body.awaitBytes()
+            return body
+        }
+        if request.grant.file.gitID != nil {
+            guard let share = try await Self.share(Int(request.grant.file.size), of: memory, for: client) else {
+                return nil
+            }
+            let small = SmallDelivery(request.bytes, of: request.grant, request.relay, share)
+            return try await FileBody(small, onFailure: onFailure)
+        }
+        // What cannot be verified is neither stored nor shared.
+        if request.grant.file.digest == nil {
+            let window: Int = min(request.bytes.count, RelayedBody.windowBytes)
+            guard let share = try await Self.share(window, of: relayed, for: client) else { return nil }
+            return try await relaying(share)
         }
         try await images.sync.waitUntilSynced()
         let model: FileDeliveries.Model = try await images.deliveries.model(of: request.grant, for: request.relay)
@@ -134,16 +141,26 @@ struct HubResponder: HTTPResponder {
                 _ = begin()
             }
             if let share = relayed.take(request.bytes.count, for: client) {
-                let body = RelayedBody(request.bytes, of: request.grant, request.relay, share, onFailure: onFailure)
                 do {
-                    try await body.awaitBytes()
-                    return body
+                    return try await relaying(share)
                 } catch let error as RegistryError where error.code == .circuitOpen {
                     // Earlier failures say little about this range. The download waits until the origin is back.
                 }
             }
         }
         return try await FileBody(begin(), onFailure: onFailure)
+    }
+
+    /// Nil if the allowance stays used up.
+    private static func share(_ bytes: Int, of allowance: FairAllowance, for client: String) async throws
+        -> FairAllowance.Share?
+    {
+        let end: ContinuousClock.Instant = .now + memoryTimeout
+        repeat {
+            if let share = allowance.take(bytes, for: client) { return share }
+            try await Task.sleep(for: .milliseconds(50))
+        } while .now < end
+        return nil
     }
 
     private func log(_ error: any Error, _ call: ServerRequest) {

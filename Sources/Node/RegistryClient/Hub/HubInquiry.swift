@@ -90,7 +90,7 @@ struct HubInquiry: Sendable {
         return try await perform(next, early: early)
     }
 
-    /// Nil if the Hub's answer does not allow verifying the file.
+    /// Nil if the Hub's answer does not identify the file.
     private func grant(in head: ResponseHead) -> HubGrant? {
         func field(_ name: String) -> String? {
             guard name == "Content-Length", head.status >= 300 else { return head.first(name) }
@@ -111,7 +111,7 @@ struct HubInquiry: Sendable {
             return client.hub.note(origin, servesFiles: answer.status == 200 && answer.url.origin == origin)
         }
         let body: [UInt8] = answer.result.body
-        guard answer.status == 200, GitObject.id(ofBlob: body) == id else { return }
+        guard answer.status == 200, GitObject.id(ofBlob: body, expecting: id) == id else { return }
         client.hub.smallFiles.store(body, bytes: body.count, for: key(id))
         client.hub.smallSizes.store(body.count, bytes: key(id).utf8.count, for: key(id))
     }

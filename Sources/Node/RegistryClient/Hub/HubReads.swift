@@ -11,7 +11,9 @@ struct HubRead: Sendable {
     let size: UInt64
 
     /// `id` is the file's digest or git id. Redirects are remembered under it, so that they outlive a commit.
-    init(_ path: String, id: String, size: UInt64, at commit: String, _ access: HubAccess) throws(RegistryError) {
+    init(
+        _ path: String, id: String, isInGit: Bool = false, size: UInt64, at commit: String, _ access: HubAccess
+    ) throws(RegistryError) {
         let repository: String = access.reference.repository
         let url: HTTPURL = try RegistryError.wrapping(access.reference) { () throws(OCISpecError) in
             try access.endpoint.file(path, at: commit, of: repository)
@@ -19,14 +21,14 @@ struct HubRead: Sendable {
         var call: RegistryCall = access.call(url, .range)
         key = RedirectCache.Key(endpoint: call.endpoint, target: "\(access.endpoint)/\(repository)@\(id)")
         (call.bufferSize, call.total, call.redirectKey) = (.blob, nil, key)
-        // A git id has 40 digits. Those files are small, and the Hub serves them itself.
-        call.resolvesWhole = !HubRevision.isGitID(id)
+        // The files in git are small, and the Hub serves them itself.
+        call.resolvesWhole = !isInGit
         (self.call, self.size) = (call, size)
     }
 
     init(_ file: HubFile, at commit: String, _ access: HubAccess) throws(RegistryError) {
         let id: String = file.gitID ?? file.digest?.hex ?? "\(commit)/\(file.path)"
-        try self.init(file.path, id: id, size: file.size, at: commit, access)
+        try self.init(file.path, id: id, isInGit: file.gitID != nil, size: file.size, at: commit, access)
     }
 
     func stream(
@@ -106,7 +108,8 @@ extension RegistryClient {
         }
         access.waitsForRateLimit = waits
         var read: HubRead = try HubRead(
-            path, id: location.gitID ?? digest.hex, size: location.size, at: location.commit, access)
+            path, id: location.gitID ?? digest.hex, isInGit: location.gitID != nil, size: location.size,
+            at: location.commit, access)
         (read.call.priority, read.call.control) = (priority, control)
         if priority == .bulk, !bypassingCaches, let span: BlobSpool = span(with: progress.rest, of: read) {
             // After a failure, the rest is requested by itself.

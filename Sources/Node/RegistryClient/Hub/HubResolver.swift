@@ -83,6 +83,7 @@ struct HubResolver: Sendable {
         switch file.content {
         case .lfs(let digest): return FileList.File(path: file.path, size: file.size, digest: digest)
         case .hidden: throw RegistryError(.unauthorized, "\(subject) cannot be verified: the listing hides its SHA-256")
+        case .xet: throw RegistryError(.malformedResponse, "\(subject) cannot be verified: it has no SHA-256")
         case .git(let id):
             guard let content = small[id], content.size == file.size else {
                 throw RegistryError(.sizeMismatch, "\(subject) does not have its listed size of \(file.size) bytes")

@@ -67,11 +67,23 @@ package struct SmallFileBundle: Sendable {
         var contents: [[UInt8]] = []
         for (gitID, size) in zip(gitIDs, sizes) {
             let content: [UInt8] = Array(rest.prefix(size))
-            guard GitObject.id(ofBlob: content) == gitID else { return nil }
+            guard GitObject.id(ofBlob: content, expecting: gitID) == gitID else { return nil }
             contents.append(content)
             rest = rest.dropFirst(content.count)
         }
         return contents
+    }
+}
+
+extension GitObject {
+    /// The id of a file's content, in the object format of `expected`. The content's own SHA-256 counts too, since the
+    /// Hub's header fields do not tell the two apart: see `HubFile.init(path:describedBy:)`.
+    static func id(ofBlob bytes: [UInt8], expecting expected: String) -> String? {
+        guard expected.utf8.count == 64 else { return id(ofBlob: bytes) }
+        var hash = SHA256()
+        for part in [Array("blob \(bytes.count)\0".utf8), bytes] { part.withUnsafeBytes { hash.update($0) } }
+        let found: String = hash.finalize().hex
+        return found != expected && SHA256.hash(bytes).hex == expected ? expected : found
     }
 }
 
@@ -168,7 +180,7 @@ extension RegistryClient {
         var found: String?
         for _ in 0..<2 {
             let bytes: [UInt8] = try await read.bytes(0..<file.size, self)
-            found = GitObject.id(ofBlob: bytes)
+            found = GitObject.id(ofBlob: bytes, expecting: file.gitID ?? "")
             if found == file.gitID { return bytes }
             read.call.headers = [("Cache-Control", "no-cache")]
         }
