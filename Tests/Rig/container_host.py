@@ -89,7 +89,8 @@ class Host:
         rig.say("\n".join([*self.new_problems()[-10:], f"The logs are in {kept}"]))
 
     def command(self, program: str, *arguments: object) -> list[str]:
-        return [*self.prefix, f"{self.programs}/{program}", *map(str, arguments)]
+        variables = ["env", f"CONTAINERD_CONFIG={self.containerd.config}"] if program == "chunkd" else []
+        return [*self.prefix, *variables, f"{self.programs}/{program}", *map(str, arguments)]
 
     def text(self, *arguments: object) -> str:
         """The output of chunkctl."""

@@ -32,6 +32,7 @@ package struct RegistryConfiguration: Sendable {
     package var requestCredentials: PullCredentialStore?
     package var providers: CredentialProviders?
     package var visibility: ImageVisibility?
+    package var destinationPolicy: DestinationPolicy?
     package var hub: HubConfiguration = HubConfiguration()
     /// Whether requests are made for other processes, as the mirror's are. They never carry credentials of pulls or of
     /// plugins.

@@ -23,6 +23,7 @@ extension AgentSettings {
     ) throws(SettingsError) -> RegistryConfiguration {
         var result: RegistryConfiguration = try configuration(userAgent: userAgent, old: old)
         result.hub = hubConfiguration(keeping: old?.hub)
+        result.destinationPolicy = old?.destinationPolicy ?? DestinationPolicy(files: Self.containerdConfigs)
         if let old, old.visibility != nil {
             (result.pullCredentials, result.providers) = (old.pullCredentials, old.providers)
             (result.visibility, result.requestCredentials) = (old.visibility, old.requestCredentials)
@@ -46,6 +47,12 @@ extension AgentSettings {
                 configPath: credentials.providerConfig, binDirectory: credentials.providerBinDirectory)
         }
         return result
+    }
+
+    /// Where the agent finds containerd's switches: the chart's copy of them, or else a host's own file.
+    private static var containerdConfigs: [String] {
+        getenv("CONTAINERD_CONFIG").map { [String(cString: $0)] }
+            ?? ["/etc/chunkd/node/containerd.toml", "/etc/containerd/config.toml"]
     }
 
     private func hubConfiguration(keeping old: HubConfiguration?) -> HubConfiguration {

@@ -321,6 +321,7 @@ extension RegistryClient {
             security: security,
             proxy: configuration.proxy.proxy(forHTTPS: origin.scheme == .https, host: origin.host, port: origin.port),
             timeouts: timeouts, addressPolicy: addressPolicy(chain, from: call.endpoint), bufferSize: call.bufferSize)
+        let refusalAdvice: String = try screen(&request, call, chain)
         request.usesNewConnection = call.usesNewConnection
         request.requester = call.imageName ?? ""
         let silence: SilenceClock? = SilenceClock.current
@@ -354,8 +355,9 @@ extension RegistryClient {
                 case .bodyTooLarge: .tooLarge
                 default: .unreachable
                 }
-            var failure = RegistryError(
-                code, error.message + Self.advice(on: error, settingsKey, call), transfer: error.code)
+            let advice: String =
+                error.code == .addressRefused ? refusalAdvice : Self.advice(on: error, settingsKey, call)
+            var failure = RegistryError(code, error.message + advice, transfer: error.code)
             if error.code == .certificate {
                 failure = configuration.explaining(certificateError: failure, at: settingsKey, of: call)
             }

@@ -26,6 +26,7 @@ struct SharedSettings {
         // Without its configuration, what was copied stays.
         guard let config = runtime.config else { return }
         try share("sandbox-image", "\(config.sandboxImage ?? "")\n".utf8)
+        try share(DestinationSwitches.fileName, DestinationSwitches(config).text.utf8)
         guard desired.isDefault else {
             for path in [paths.shared + "/proxy", paths.shared + "/providers", paths.providers] {
                 try files.remove(path)

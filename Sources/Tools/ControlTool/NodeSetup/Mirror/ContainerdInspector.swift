@@ -24,9 +24,7 @@ struct ContainerdInspector {
     /// Nil if nothing is known to be missing. Throws if the configuration cannot be read completely.
     /// - Parameter runtime: the Node's `containerRuntimeVersion`, such as `containerd://2.1.4-k3s1`.
     mutating func missingStep(runtime: String) throws -> MissingStep? {
-        let scheme: String = "containerd://"
-        guard runtime.hasPrefix(scheme), let release = ContainerdRelease(String(runtime.dropFirst(scheme.count)))
-        else { return nil }
+        guard let release: ContainerdRelease = Self.release(of: runtime) else { return nil }
         // Only root may read the configuration of k3s and RKE2.
         if release.text.contains("-k3s") {
             if hostsDirectory.hasSuffix("/" + Self.embeddedDirectory) { return nil }
@@ -44,6 +42,19 @@ struct ContainerdInspector {
         let ours: String = try node.resolve(hostsDirectory)
         return try lookup.directories.contains { try node.resolve($0) == ours }
             ? nil : otherDirectory(first, evidence: ", according to \(ContainerdFiles.mainPath)")
+    }
+
+    /// Nil if containerd's configuration is not in `/etc/containerd`. Throws if it cannot be read completely.
+    mutating func destinationSwitches(runtime: String) throws -> DestinationSwitches? {
+        guard let release: ContainerdRelease = Self.release(of: runtime), !release.text.contains("-k3s"),
+            hostsDirectory.parentDirectory == ContainerdFiles.mainPath.parentDirectory
+        else { return nil }
+        return DestinationSwitches(files: try load().map(\.tree), release: release)
+    }
+
+    private static func release(of runtime: String) -> ContainerdRelease? {
+        let scheme: String = "containerd://"
+        return runtime.hasPrefix(scheme) ? ContainerdRelease(String(runtime.dropFirst(scheme.count))) : nil
     }
 
     private func otherDirectory(_ path: String, evidence: String = "") -> MissingStep {

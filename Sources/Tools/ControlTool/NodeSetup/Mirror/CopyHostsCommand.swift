@@ -27,23 +27,27 @@ struct CopyHostsCommand: AsyncParsableCommand {
     /// Runs until the task is cancelled.
     private func follow() async throws {
         var inspector: ContainerdInspector? = certsDir.map { ContainerdInspector(root: root, hostsDirectory: $0) }
-        var written: String?
+        var written: [String: String] = [:]
         var failure: String?
         repeat {
             for path in directories { try HostsCopy(root: root, source: path).write(to: path) }
             guard inspector != nil, let runtime = try NodeRoot("/").contents(Self.runtimeFile, limit: 4096) else {
                 continue
             }
-            var text: String = ""
+            var texts: [String: String] = [:]
             do {
-                text = try inspector?.missingStep(runtime: String(decoding: runtime, as: UTF8.self))?.text ?? ""
+                let version = String(decoding: runtime, as: UTF8.self)
+                texts[RelayReport.stepFile] = try inspector?.missingStep(runtime: version)?.text
+                texts[RelayReport.switchesFile] = try inspector?.destinationSwitches(runtime: version)?.text
                 failure = nil
             } catch {
                 if failure != "\(error)" { Console.note("containerd's configuration is not checked: \(error)") }
                 failure = "\(error)"
             }
-            if text != written { try Directory.replaceFile(RelayReport.stepFile, Array(text.utf8), mode: 0o644) }
-            written = text
+            for path in [RelayReport.stepFile, RelayReport.switchesFile] where written[path] != texts[path] ?? "" {
+                written[path] = texts[path] ?? ""
+                try Directory.replaceFile(path, Array((texts[path] ?? "").utf8), mode: 0o644)
+            }
         } while (try? await Task.sleep(for: .seconds(1))) != nil
     }
 }

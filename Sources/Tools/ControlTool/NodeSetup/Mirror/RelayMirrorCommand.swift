@@ -64,6 +64,7 @@ struct RelayMirrorCommand: AsyncParsableCommand {
         var report = RelayReport(
             port: settings.mirror.listen.port, hostsDirectory: certsDir, acceptsOpenPort: acceptOpenPort)
         var written: RelayReport?
+        var switches: String?
         var stamps: [String: [FileStamp?]]?
         var retry: ContinuousClock.Instant = .now
         repeat {
@@ -82,7 +83,14 @@ struct RelayMirrorCommand: AsyncParsableCommand {
             } catch { report.failure = "\(error)" }
             report.agentResponds = try await OwnThread.run { relay.probe() }
             report.wasUsed = relay.wasUsed
-            report.missingStep = Self.missingStep()
+            report.missingStep = MissingStep(text: Self.inspected(RelayReport.stepFile))
+            if let forAgent, case let current = Self.inspected(RelayReport.switchesFile), current != switches {
+                tolerating("cannot pass containerd's switches on to chunkd") {
+                    let path: String = "\(forAgent.parentDirectory)/\(DestinationSwitches.fileName)"
+                    try Directory.replaceFile(path, Array(current.utf8), mode: 0o644)
+                    switches = current
+                }
+            }
             probes.noteRound()
             guard report != written, Directory.exists(RelayReport.directory) else { continue }
             for check in report.checks where written?.checks.contains(check) != true {
@@ -106,11 +114,12 @@ struct RelayMirrorCommand: AsyncParsableCommand {
         }
     }
 
-    private static func missingStep() -> MissingStep? {
+    /// A file of the container `later-hosts`; empty if there is none.
+    private static func inspected(_ path: String) -> String {
         let bytes: [UInt8]? = tolerating("cannot read the result of later-hosts", mayBeMissing: true) {
-            try File(path: RelayReport.stepFile, flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK).contents(limit: 16 << 10)
+            try File(path: path, flags: O_RDONLY | O_NOFOLLOW | O_NONBLOCK).contents(limit: 16 << 10)
         }
-        return bytes.flatMap { MissingStep(text: String(decoding: $0, as: UTF8.self)) }
+        return String(decoding: bytes ?? [], as: UTF8.self)
     }
 
     /// Before Linux 4.11 there is no such setting.

@@ -11,6 +11,8 @@ struct RelayReport: Equatable {
     private static let checksFile: String = directory + "/checks.json"
     /// The text of a `MissingStep`, from the container `later-hosts`. It is empty or absent if none is known.
     static let stepFile: String = "/run/chunkd-containerd/missing-step"
+    /// The text of `DestinationSwitches`, from the same container.
+    static let switchesFile: String = "/run/chunkd-containerd/switches"
 
     let port: Int
     let hostsDirectory: String?
