@@ -135,6 +135,8 @@ final class MirrorDownloads: Sendable {
         }
     }
 
+    func forgetFailure(of key: Key) { state.withLock { $0.failures[key] = nil } }
+
     /// Sends the repository's clients to the registry for a while.
     func noteFailure(of key: Key) {
         state.withLock { state in

@@ -399,7 +399,7 @@ final class MirrorService: HTTPResponder {
     }
 
     /// Asks containerd for the pull's credentials. If it has none, it goes on to its next host.
-    private func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> ServerResponse {
+    func challenge(_ kind: MirrorMetrics.Kind, _ reference: Reference) -> ServerResponse {
         count(kind, .challenged)
         var answer: ServerResponse = Self.error(401, "UNAUTHORIZED", "\(reference.registry) requires credentials")
         // The registry's name was validated, so it holds no quotes.

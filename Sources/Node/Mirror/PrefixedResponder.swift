@@ -26,9 +26,11 @@ struct PrefixedResponder: HTTPResponder {
         case .blob(let reference):
             let answer = await forward(call, "blobs", reference)
             // After a manifest from the mirror, these clients no longer fall back to the registry.
-            guard [404, 502].contains(answer.status), call.method == "GET", let access = service.access(reference, call)
+            guard [404, 502].contains(answer.status), call.method == "GET", let digest = reference.digest,
+                let access = service.access(reference, call)
             else { return answer }
-            return await relay(reference, call, access) ?? answer
+            let relay = RegistryRelay(service: service, access: access)
+            return (try? await relay.blob(digest, of: reference, call)) ?? answer
         }
     }
 
@@ -70,27 +72,5 @@ struct PrefixedResponder: HTTPResponder {
                 method: call.method,
                 target: "/v2/\(reference.repository)/\(kind)/\(reference.target)?ns=\(reference.registry)",
                 fields: fields.compactMap { name, value in value.map { (name: name, value: $0) } }))
-    }
-
-    /// Passes on a blob that the mirror cannot store. Nil if the registry does not give it to this caller.
-    func relay(_ blob: Reference, _ call: ServerRequest, _ access: MirrorAccess) async -> ServerResponse? {
-        let asked = call.field("range").flatMap { RequestedRange($0) }
-        guard let digest = blob.digest, let size = try? await access.client.blobSize(digest, of: blob),
-            let range = asked.map({ $0.range(of: size) }) ?? 0..<size
-        else { return nil }
-        var headers = [(name: "Content-Type", value: "application/octet-stream")]
-        if asked != nil {
-            headers.append(("Content-Range", "bytes \(range.lowerBound)-\(range.upperBound - 1)/\(size)"))
-        }
-        let body = relayed(digest, range: range, of: blob, access)
-        return ServerResponse(
-            asked == nil ? 200 : 206, headers: headers, body: .stream(body, length: UInt64(range.count)))
-    }
-
-    func relayed(_ digest: Digest, range: Range<UInt64>, of blob: Reference, _ access: MirrorAccess) -> RelayedBlob {
-        RelayedBlob(digest, range: range, of: blob, from: access.client) {
-            [dependencies = service.dependencies] count in
-            dependencies.mirrorMetrics.bytes["registry"].increment(by: UInt64(count))
-        }
     }
 }

@@ -17,6 +17,8 @@ extension ResponderPolicy {
     /// The mirror endpoint. Only a token request has a body.
     package static var mirror: ResponderPolicy {
         var policy: ResponderPolicy = .downloads(maxBodyBytes: MirrorToken.maxBodyBytes)
+        // Podman asks for up to 1,024 ranges at once, of up to 24 characters each.
+        policy.flow.headBytes = 32 << 10
         policy.headers = [("Docker-Distribution-Api-Version", "registry/2.0")]
         return policy
     }

@@ -12,12 +12,12 @@ final class ResumedBody: StreamedBody {
 
     private let state: Mutex<State>
     private let isCurrent: @Sendable () -> Bool
-    private let rest: @Sendable (Range<UInt64>) -> any StreamedBody
+    private let rest: @Sendable (Range<UInt64>) -> (any StreamedBody)?
 
     /// - Parameter isCurrent: false once the blob is evicted. A slow client must not keep its file on the disk.
     init(
         _ body: any StreamedBody, range: Range<UInt64>, isCurrent: @escaping @Sendable () -> Bool,
-        rest: @escaping @Sendable (Range<UInt64>) -> any StreamedBody
+        rest: @escaping @Sendable (Range<UInt64>) -> (any StreamedBody)?
     ) {
         state = Mutex(State(body: body, left: range))
         self.isCurrent = isCurrent
@@ -31,8 +31,8 @@ final class ResumedBody: StreamedBody {
             state.withLock { $0.left = $0.left.dropFirst(bytes.readableBytes) }
             return bytes
         }
-        guard !now.isResumed, !Task.isCancelled else { return nil }
-        state.withLock { $0 = State(body: rest(now.left), left: now.left, isResumed: true) }
+        guard !now.isResumed, !Task.isCancelled, let body = rest(now.left) else { return nil }
+        state.withLock { $0 = State(body: body, left: now.left, isResumed: true) }
         return await next()
     }
 }

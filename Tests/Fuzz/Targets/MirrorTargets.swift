@@ -21,7 +21,10 @@ import OCISpec
         method: String(lines[0]), target: String(lines[1]), authorization: String(lines[2]), userAgent: nil,
         registries: registries)
     {
-        check(request.subject.reference, registries)
+        check(request.reference, registries)
+        if case .list(let query) = request.kind {
+            require(!("&" + query.lowercased()).contains("&ns=") && !query.contains("#"), "query \(query)")
+        }
     }
     let parsed = try? MirrorRequest(method: String(lines[0]), target: String(lines[1]), registries: registries)
     guard let request = parsed else { return }

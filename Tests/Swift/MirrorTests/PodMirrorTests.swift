@@ -102,6 +102,37 @@ import Testing
         try await rig.stop()
     }
 
+    @Test(arguments: [
+        ("bytes=1-2", 1), ("bytes=0-0,1-5, 9-", 3), ("bytes=0-,0-", nil), ("bytes=0-5,5-6", nil),
+        ("bytes=7-8,1-2", nil),
+        ("bytes=1-2,", nil), ("bytes=1-2,-5", nil), ("", nil),
+    ])
+    func rangesAscendWithoutOverlap(value: String, count: Int?) {
+        #expect(RequestedRange.list(value)?.count == count)
+    }
+
+    @Test func aPodGetsOnlyTheRangesThatItAsksFor() async throws {
+        let registry = try RegistryFixture.start()
+        let image = try await PushedImage.push(to: registry, "app", layers: [1 << 20])
+        let rig = try await MirrorRig(registry.host, directory: directory.path, servesPods: true)
+        let (path, layer) = ("blobs/\(image.digests[1])", image.blobs[1])
+        #expect(await rig.askAsPod(path, of: image, fields: [("Range", "bytes=5-9")]).read() == Array(layer[5...9]))
+        #expect(rig.bytes(from: "registry") == 5 && !rig.cache.has(image.digests[1]))
+        try await rig.pull(image)
+        let answer = await rig.askAsPod(path, of: image, fields: [("Range", "bytes=5-9,1000-")])
+        let boundary = try #require(answer.headers.first?.value.split(separator: "=").last)
+        var expected: [UInt8] = []
+        for range in [5...9, 1000...layer.count - 1] {
+            expected += "\r\n--\(boundary)\r\nContent-Type: application/octet-stream\r\n".utf8
+            expected += "Content-Range: bytes \(range.lowerBound)-\(range.upperBound)/\(layer.count)\r\n\r\n".utf8
+            expected += layer[range]
+        }
+        expected += "\r\n--\(boundary)--\r\n".utf8
+        let isRight = await answer.read() == expected
+        #expect(isRight && answer.status == 206 && answer.body.length == UInt64(expected.count))
+        try await rig.stop()
+    }
+
     @Test func anEvictedLayerContinuesFromTheRegistry() async throws {
         let registry = try RegistryFixture.start()
         let image = try await PushedImage.push(to: registry, "app", layers: [1 << 20])

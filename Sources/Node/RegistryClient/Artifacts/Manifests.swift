@@ -187,10 +187,15 @@ extension RegistryClient {
 
     /// The target of `Link: <URL>; rel="next"` (RFC 8288), nil without one.
     static func nextPage(_ head: ResponseHead, _ url: HTTPURL) -> HTTPURL? {
+        nextPageTarget(head).flatMap { try? url.resolving($0) }
+    }
+
+    /// The same target as it is written.
+    package static func nextPageTarget(_ head: ResponseHead) -> Substring? {
         guard let link = head.first("Link"), link.contains("rel=\"next\"") || link.contains("rel=next"),
             let open = link.firstIndex(of: "<"), let close = link[open...].firstIndex(of: ">")
         else { return nil }
-        return try? url.resolving(link[link.index(after: open)..<close])
+        return link[link.index(after: open)..<close]
     }
 
     /// Sends `GET /v2/` to the registry itself, with authentication. For diagnosis.
