@@ -96,6 +96,8 @@ package final class PeerExchangeServer: PeerRequestHandler {
             // The kernel does not see this node's own limits.
             if let offer = wanted.compression, !uploads.limits.limitsRate {
                 wanted.compression = deliveries.withLock { $0.corrected(offer, of: request.peer) }
+                // The client has measured this node's CPU instead of the link, and compression would make that worse.
+                if starvation.isStarved { wanted.compression?.linkRate = nil }
             }
             if let asker = wanted.trace {
                 // The supplier gets the span of this answer as the asking span.
