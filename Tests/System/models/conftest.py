@@ -11,7 +11,8 @@ from rig.hub_cluster import prepare
 
 from .support import Testbed
 
-MODULES = ["commands", "protocol", "artifacts", "sharing", "access", "faults", "downloads", "proxies", "service", "indexes", "lazy"]
+MODULES = ["commands", "protocol", "artifacts", "sharing", "access", "faults", "downloads", "proxies", "service", "formats",
+           "indexes", "lazy"]
 LOGS = Path(rig.TOP, f".build/model-logs/{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}")
 
 
