@@ -220,6 +220,7 @@ LONG = [
       for mode, option in MODES),
     Job("offload-long", 480, f"{PYTEST}/test_offload.py -m long", ROOT),
     Job("mirror-streams-2.1", 450, f"{PYTEST}/test_mirror_streams.py -m long", ROOT, waits=True),
+    Job("destinations", 60, f"{PYTEST}/test_destinations.py -m long", ROOT),
     Job("mirror-sources-2.1", 150, f"{PYTEST}/test_mirror_sources.py -m long", ROOT, waits=True),
     *(Job(f"platforms-{version}", 90, f"{PYTEST}/test_platforms.py -m long --containerd {version}", ROOT) for version in CONTAINERDS),
     Job("fairness", 60, f"{PYTEST}/tenants/test_fairness.py", ROOT, waits=True),
