@@ -23,7 +23,7 @@ SEED = int(os.environ.get("CHUNKD_TEST_SEED") or random.SystemRandom().randrange
 with open(f"{TOP}/cluster/on-demand.yaml") as file:
     ON_DEMAND = file.read()
 
-CONTAINERD = os.environ.get("CHUNKD_CONTAINERD")
+CONTAINERD, DOCKER = os.environ.get("CHUNKD_CONTAINERD"), os.environ.get("CHUNKD_DOCKER")
 if CONTAINERD:
     os.environ["PATH"] = subprocess.check_output(["bash", "-ec", '. "$0"; printf %s "$PATH"', f"{TOP}/cluster/lib.sh"], text=True)
 

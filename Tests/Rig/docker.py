@@ -19,7 +19,7 @@ from rig.memory_registry import Layer, busybox
 
 @functools.cache
 def programs() -> Path:
-    return Path(rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "docker").strip())
+    return Path(rig.run("env", f"CHUNKD_DOCKER={rig.DOCKER or ''}", f"{rig.TOP}/cluster/kubernetes/programs", "docker").strip())
 
 
 def shell_layer() -> Layer:
@@ -41,7 +41,8 @@ class Docker:
         """`launcher` precedes dockerd's command line, and `options` end it. `registries` have no TLS, and are not on loopback."""
         self.directory = Path(tempfile.mkdtemp(prefix="docker-", dir=containerd.directory.parent))
         self.cgroup, self.sockets = f"chunkd-{self.directory.name}", Path(tempfile.mkdtemp(prefix="d", dir="/run"))
-        settings = {"features": {"containerd-snapshotter": True}, "storage-driver": containerd.snapshotter,
+        settings = {"features": {"containerd-snapshotter": True, "lazy-pull": containerd.snapshotter == "chunkd"},
+                    "storage-driver": containerd.snapshotter,
                     "authorization-plugins": plugins, "bridge": "none", "iptables": False, "ip6tables": False, "ip-forward": False,
                     "userland-proxy": False, "data-root": f"{self.directory}/data", "exec-root": str(self.sockets),
                     "pidfile": f"{self.sockets}/pid", "containerd": str(containerd.socket), "cgroup-parent": f"/{self.cgroup}",

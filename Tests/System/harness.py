@@ -69,7 +69,8 @@ def container_disk(config, gibibytes):
 
 def run_isolated(item, wrapper):
     """Runs a test in a second pytest, behind a command that isolates it and limits its time."""
-    variables = {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": f"{rig.CLUSTER}-in", "CHUNKD_TEST_SEED": str(rig.SEED)}
+    variables = {"CHUNKD_PROGRAMS": rig.PROGRAMS, "CHUNKD_CLUSTER_DIR": f"{rig.CLUSTER}-in", "CHUNKD_TEST_SEED": str(rig.SEED),
+                 "CHUNKD_CONTAINERD": rig.CONTAINERD or "", "CHUNKD_DOCKER": rig.DOCKER or ""}
     command = [*wrapper, "scripts/pytest", item.nodeid, "--isolated", "-m", "isolated", "-qq"]
     process = subprocess.Popen(command, cwd=rig.TOP, env=os.environ | variables, stdin=subprocess.DEVNULL)
     try:

@@ -164,8 +164,9 @@ class Node(contextlib.ExitStack):
 @pytest.fixture(scope="module")
 def shared_node(pytestconfig):
     """From 2.1 on, containerd pulls with the transfer service."""
+    release = rig.CONTAINERD or pytestconfig.option.containerd
     try:
-        directory = rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "containerd", pytestconfig.option.containerd).strip()
+        directory = rig.run(f"{rig.TOP}/cluster/kubernetes/programs", "containerd", release).strip()
     except rig.Failed as error:
         pytest.skip(str(error))
     with pytest.MonkeyPatch.context() as patch:
