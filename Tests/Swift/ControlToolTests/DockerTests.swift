@@ -1,4 +1,5 @@
 import ChunkCore
+import ControlAPI
 import RegistryClient
 import Settings
 import Testing
@@ -40,7 +41,7 @@ import Testing
         let expected = """
             {
               "labels": ["a=\\"}\\\\", "b"], "mtu": 1500, "storage-driver": "chunkd",
-              "features": { "cdi": true, "containerd-snapshotter": true },
+              "features": { "cdi": true, "containerd-snapshotter": true, "lazy-pull": true },
               "authorization-plugins": ["opa", "chunkd"], "containerd": "/run/c.sock"
             }
             """
@@ -101,6 +102,54 @@ import Testing
         let file = DaemonFile.removing(from: edited, original: "", containerd: nil).flatMap(DaemonFile.members)
         #expect(file?["storage-driver"]?.string == "overlayfs" && file?["features"] != nil)
         #expect(file?["authorization-plugins"] == nil)
+    }
+
+    @Test func anUpgradeCompletesAnEarlierSetupAndCanBeUndone() throws {
+        let original: String = #"{ "mtu": 1500 }"#
+        let fresh = try plan(try host(.child(program: "/bin/containerd"), files: [Self.daemon: original]))
+        let record: String = String(decoding: try OCIJSON.encode(fresh), as: UTF8.self)
+            .replacing(#",\n    \"lazy-pull\" : true"#, with: "").replacing(#"imports = []\n"#, with: "")
+        let earlier = try OCIJSON.decode(DockerPlan.self, from: Array(record.utf8))
+        var disk = Dictionary(uniqueKeysWithValues: earlier.changes.map { ($0.path, $0.after) })
+        let old: String = try #require(disk[Self.daemon])
+
+        var upgraded: DockerPlan = earlier
+        let files = try upgraded.upgrade { disk[$0] }
+        #expect(files.map(\.path) == [DockerUnits.containerdConfigFile, Self.daemon])
+        for (path, text) in files { disk[path] = text }
+        #expect(upgraded.changes == fresh.changes && fresh.changes.allSatisfy { disk[$0.path] == $0.after })
+        #expect(try upgraded.upgrade { disk[$0] }.isEmpty)
+
+        upgraded = earlier
+        disk[Self.daemon] = old.replacing("1500", with: "9000")
+        let edited: String = try #require(try upgraded.upgrade { disk[$0] }.first?.text)
+        #expect(DaemonFile.pullsLazily(edited))
+        let undone: String? = try upgraded.restored(try #require(upgraded.changes.last), current: edited)
+        #expect(undone.flatMap(DaemonFile.members) == DaemonFile.members(of: #"{"mtu": 9000}"#))
+
+        disk[Self.daemon] = "{"
+        #expect(throws: ToolError.self) { try upgraded.upgrade { disk[$0] } }
+    }
+
+    @Test(arguments: [
+        #"{"storage-driver": "chunkd", "features": {"lazy-pull": false}}"#, #"{"storage-driver": "zfs"}"#,
+    ])
+    func anUpgradeKeepsTheAdministratorsChoice(text: String) { #expect(DaemonFile.upgrading(text) == text) }
+
+    @Test(arguments: [
+        ("28.5.2+dfsg1", true), ("29.8.2", true), ("29.9.0", false), ("29.10.2", false), ("30.0.0", false),
+    ])
+    func doctorSaysWhenPullsAreNotLazy(version: String, isAlwaysLazy: Bool) throws {
+        let json = """
+            {"ServerVersion": "\(version)", "Driver": "chunkd", "DockerRootDir": "/d", "Images": 0, "Containers": 0,
+             "ContainersStopped": 0, "Plugins": {"Authorization": ["chunkd"]}}
+            """
+        func warns(_ text: String) throws -> Bool {
+            DockerCheck.judge(try DockerInfo(json: Array(json.utf8)), daemonFile: Self.daemon, text: text)
+                .contains { $0.status == .warn && $0.advice.contains("lazy-pull") }
+        }
+        for text in ["", #"{"features": {"lazy-pull": false}}"#] { #expect(try warns(text) != isAlwaysLazy) }
+        #expect(try !warns(try #require(DaemonFile.adding(to: "", containerd: nil))))
     }
 
     @Test func containerdChangesOnlyIfItLacksTheSnapshotter() throws {

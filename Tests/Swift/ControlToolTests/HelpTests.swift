@@ -31,7 +31,9 @@ import Testing
         }
     }
 
-    @Test(arguments: ["gate-options", "snapshot-options", "mirror derive", "layers report", "docker plugin"])
+    @Test(arguments: [
+        "gate-options", "snapshot-options", "mirror derive", "layers report", "docker plugin", "docker upgrade",
+    ])
     func commandsForUnitsAreNotListed(command: String) async throws {
         let words = command.split(separator: " ").map(String.init)
         let list = try await ChunkctlRun.run(words.dropLast() + ["--help"]).output

@@ -167,6 +167,38 @@ def test_as_without_chunkd():
 
 
 @pytest.mark.long
+def test_upgrade():
+    step("the setup of release 0.6.0 lacks lazy-pull, which Docker needs from 29.9 on")
+    host.new_docker()
+    files, record = host.configuration(), Path("/etc/chunkd/docker-setup.json")
+    succeeds(*SETUP)
+    current, plan = DAEMON.read_text(), json.loads(record.read_text())
+    plan["changes"][-1]["after"], count = re.subn(r',\s*"lazy-pull" : true', "", current)
+    assert count == 1, current
+    DAEMON.write_text(plan["changes"][-1]["after"])
+    record.write_text(json.dumps(plan))
+    systemctl("restart", "docker")
+    before = publish(f"{PUBLIC}/before:1")
+    docker("run", "-d", "--name", "running", "--network", "none", before.name, "/busybox", "sleep", "1000")
+    check = doctor()["docker"]
+    assert ("not lazy" in check["found"]) == (before.stored() > 0), (check, before.stored())
+
+    step("after the upgrade pulls are lazy, without a restart of Docker")
+    pid = systemctl("show", "-P", "MainPID", "docker")
+    succeeds("/usr/share/chunkd/setup", "install")
+    rig.until(60, "Docker reloads", lambda: "Reloaded configuration" in succeeds("journalctl", "-u", "docker"))
+    rig.until(60, "chunkd answers", lambda: '"gateConnected" : true' in host.attempt("chunkctl", "stat", "-o", "json").stdout)
+    assert DAEMON.read_text() == current and "not lazy" not in doctor()["docker"]["found"]
+    pull_lazily(publish(f"{PUBLIC}/after:1"))
+    assert systemctl("show", "-P", "MainPID", "docker") == pid and docker("ps", "-q")
+
+    step("the undo restores the files exactly")
+    docker("rm", "-f", "running")
+    succeeds(*UNDO, "--yes")
+    assert host.configuration() == files
+
+
+@pytest.mark.long
 def test_failures():
     def restart_with(setting):
         host.write(extra, f"[Service]\n{setting}\n")
@@ -282,6 +314,8 @@ def test_own_containerd():
     old = publish(f"{PUBLIC}/old:2", 1000)
     docker("pull", old.name)
     assert old.stored(root) == 2
+    # Later releases of containerd load this file by default, but not dockerd's own.
+    host.write(CONTAINERD.with_name("conf.d") / "other.toml", 'version = 2\nroot = "/t/other"\n')
     files = host.configuration()
     succeeds(*SETUP)
     assert driver() == "chunkd" and CONTAINERD.read_bytes() == files[CONTAINERD]
@@ -296,6 +330,7 @@ def test_own_containerd():
     assert driver() == "overlayfs" and host.configuration() == files
     app.check_run()
     save(app)
+    shutil.rmtree(CONTAINERD.with_name("conf.d"))
     (UNITS / "docker.service").write_text(unit)
     systemctl("daemon-reload")
 

@@ -10,7 +10,9 @@ package enum DaemonFile {
     package static let name = "chunkd"
     /// Limit of a file in bytes.
     package static let maxBytes: Int = 1 << 20
-    private static let feature = "containerd-snapshotter"
+    /// Without it, Docker 29.9 and later download every layer. Earlier releases ignore unknown features.
+    static let lazyFeature: String = "lazy-pull"
+    private static let ownFeatures: [String] = ["containerd-snapshotter", lazyFeature]
     private static let pluginsKey = "authorization-plugins"
 
     /// `text` with chunkd's settings. `containerd` is a socket that Docker has to be told about. Nil if `text` is invalid.
@@ -19,7 +21,7 @@ package enum DaemonFile {
             return nil
         }
         var file = old
-        features[feature] = .bool(true)
+        for feature in ownFeatures { features[feature] = .bool(true) }
         file["features"] = .object(features)
         file["storage-driver"] = .string(name)
         // The last plugin is asked only about requests that the others allow.
@@ -27,6 +29,17 @@ package enum DaemonFile {
         if let containerd { file["containerd"] = .string(containerd) }
         return file == old ? text : Self.text(of: file)
     }
+
+    /// `text` with `lazyFeature`, unless it has a value for it or another storage driver. Nil if `text` is invalid.
+    static func upgrading(_ text: String) -> String? {
+        guard var file = members(of: text), var features = features(of: file) else { return nil }
+        guard file["storage-driver"] == .string(name), features[lazyFeature] == nil else { return text }
+        features[lazyFeature] = .bool(true)
+        file["features"] = .object(features)
+        return Self.text(of: file)
+    }
+
+    static func pullsLazily(_ text: String) -> Bool { members(of: text)?["features"]?[lazyFeature] == .bool(true) }
 
     /// Takes back what `adding` did to `original`, in a file that was edited since. Nil if `text` is invalid.
     package static func removing(from text: String, original: String, containerd: String?) -> String? {
@@ -37,7 +50,7 @@ package enum DaemonFile {
         // Whoever chose another driver may need the feature for it.
         if file["storage-driver"] == .string(name) {
             file["storage-driver"] = original["storage-driver"]
-            features[feature] = original["features"]?[feature]
+            for feature in ownFeatures { features[feature] = original["features"]?[feature] }
             file["features"] = features.isEmpty ? original["features"] : .object(features)
         }
         let others = plugins.filter { $0 != .string(name) }

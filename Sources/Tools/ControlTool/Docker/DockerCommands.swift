@@ -17,7 +17,9 @@ struct DockerCommand: AsyncParsableCommand {
 
             Run them as root, on a host where systemd runs Docker 27 or later.
             """,
-        subcommands: [DockerSetupCommand.self, DockerUndoCommand.self, DockerPluginCommand.self])
+        subcommands: [
+            DockerSetupCommand.self, DockerUndoCommand.self, DockerUpgradeCommand.self, DockerPluginCommand.self,
+        ])
 }
 
 struct DockerSwitchOptions: ParsableArguments {
@@ -82,6 +84,7 @@ struct DockerSetupCommand: AsyncParsableCommand {
                     "conflict", "an earlier setup was interrupted, or Docker has changed since",
                     hint: "run chunkctl docker undo first")
             }
+            if !options.dryRun { try await earlier.upgrade() }
             return try Console.write("Docker already uses chunkd.")
         }
         let info = try await DockerInfo.read(socket: dockerSocket)
@@ -121,6 +124,23 @@ struct DockerSetupCommand: AsyncParsableCommand {
             hint:
                 "Everything was changed back, and Docker runs as before. See journalctl -u docker -u containerd -u 'chunk*'"
         )
+    }
+}
+
+struct DockerUpgradeCommand: AsyncParsableCommand {
+    static let configuration = CommandConfiguration(
+        commandName: "upgrade", abstract: "Add the settings that an earlier release's setup did not make.",
+        discussion: """
+            EXAMPLES:
+              chunkctl docker upgrade
+
+            An upgrade of chunkd runs it. Docker reloads its settings, and does not restart.
+            """, shouldDisplay: false)
+
+    func run() async throws {
+        let lock = try DockerSwitchOptions.parse([]).begin()
+        defer { withExtendedLifetime(lock) {} }
+        try await OwnThread.run { try DockerSwitch.recorded() }?.upgrade()
     }
 }
 

@@ -43,10 +43,16 @@ package struct DockerInfo: Decodable, Sendable {
     var usesChunkd: Bool { driver == DaemonFile.name }
     var usesPlugin: Bool { plugins?["Authorization"]??.contains(DaemonFile.name) == true }
 
+    private var numbers: [Int] {
+        version.drop { $0 == "v" }.prefix { $0.isASCII && $0.isNumber || $0 == "." }.split(separator: ".")
+            .compactMap { Int($0) }
+    }
+
+    /// Whether its pulls are lazy only with `DaemonFile.lazyFeature`.
+    var needsLazyFeature: Bool { !numbers.lexicographicallyPrecedes([29, 9]) }
+
     /// The releases whose `docker image inspect` skips a manifest without its layers, and what to do; nil for others.
     package var inspectionDefect: (found: String, advice: String)? {
-        let numbers = version.drop { $0 == "v" }.prefix { $0.isASCII && $0.isNumber || $0 == "." }.split(separator: ".")
-            .compactMap { Int($0) }
         guard !numbers.lexicographicallyPrecedes([28]), numbers.lexicographicallyPrecedes([29, 1, 2]) else {
             return nil
         }

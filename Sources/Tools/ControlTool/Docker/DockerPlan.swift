@@ -6,7 +6,7 @@ package struct DockerPlan: Codable, Sendable {
         package let path: String
         /// Nil if the file did not exist.
         package let before: String?
-        package let after: String
+        package fileprivate(set) var after: String
     }
 
     static let recordFile = "/etc/chunkd/docker-setup.json"
@@ -80,6 +80,23 @@ package struct DockerPlan: Codable, Sendable {
 
     private static func invalid(_ path: String, _ text: String) -> ToolError {
         ToolError("configuration", "\(path) is not a valid configuration of Docker: \(DaemonFile.mistake(in: text))")
+    }
+
+    /// Adds what the setup of an earlier release has left out, and returns the files to write. Later edits are kept.
+    /// - Parameter current: the text of a file; nil if it does not exist.
+    mutating func upgrade(current: (String) throws -> String?) throws -> [(path: String, text: String)] {
+        var files: [(path: String, text: String)] = []
+        for (index, change) in changes.enumerated()
+        where [daemonFile, DockerUnits.containerdConfigFile].contains(change.path) {
+            guard let old = try current(change.path) else { continue }
+            let text: String? =
+                change.path == daemonFile ? DaemonFile.upgrading(old) : DockerUnits.upgrading(containerdConfig: old)
+            guard let text else { throw Self.invalid(daemonFile, old) }
+            guard text != old else { continue }
+            files.append((change.path, text))
+            if old == change.after { changes[index].after = text }
+        }
+        return files
     }
 
     /// What the undo makes of a file that now has the text `current`; nil for no file. Later edits are kept.

@@ -37,8 +37,7 @@ struct DockerSwitch: Sendable {
 
     func apply() async throws {
         try await OwnThread.run {
-            // daemon.json may have a proxy's password.
-            try EditedFile(DockerPlan.recordFile).write(try OCIJSON.encode(plan), mode: 0o600)
+            try Self.record(plan)
             for change in plan.changes { try Self.write(change.after, to: change.path) }
             try Self.systemctl("daemon-reload")
             try Self.systemctl(plan.changesSettings ? "restart" : "start", "chunksnap", "chunkd")
@@ -54,6 +53,26 @@ struct DockerSwitch: Sendable {
         guard try await ContainerdClient(socket: plan.containerdSocket).hasSnapshotter(DaemonFile.name) else {
             throw ToolError("failed", "containerd has not loaded the snapshotter chunkd")
         }
+    }
+
+    /// Brings the files of an earlier setup up to date. Docker's containers keep running.
+    func upgrade() async throws {
+        let changed: [String] = try await OwnThread.run {
+            var plan: DockerPlan = plan
+            let files = try plan.upgrade(current: DockerHost.text)
+            if !files.isEmpty { try Self.record(plan) }
+            for (path, text) in files { try Self.write(text, to: path) }
+            return files.map(\.path)
+        }
+        guard changed.contains(plan.daemonFile) else { return }
+        try await OwnThread.run {
+            if try HostProcess(unit: "docker.service") != nil { try Self.systemctl("reload", "docker") }
+        }
+    }
+
+    private static func record(_ plan: DockerPlan) throws {
+        // daemon.json may have a proxy's password.
+        try EditedFile(DockerPlan.recordFile).write(try OCIJSON.encode(plan), mode: 0o600)
     }
 
     /// The files that `undo` would write, with their texts, and those that it leaves because they were edited. Blocks.

@@ -72,11 +72,20 @@ enum DockerUnits {
         """
     }
 
+    /// As in dockerd's own configuration. Without it, containerd 2.3.9 and 2.4.4 load the drop-ins of containerd.service.
+    private static let noImports: String = "imports = []"
+
+    /// `text` of `containerdConfig` with `noImports`, which release 0.6.0 did not write.
+    static func upgrading(containerdConfig text: String) -> String {
+        text.contains("imports") ? text : text.replacing("\nversion = 2\n", with: "\nversion = 2\n\(noImports)\n")
+    }
+
     /// It has the root directory of dockerd's own containerd, and so its images.
     static func containerdConfig(dockerRoot: String, snapshotter: String) -> String {
         """
         \(heading)
         version = 2
+        \(noImports)
         root = \(quoted(dockerRoot + "/containerd/daemon"))
         state = "/run/chunkd-docker/containerd"
         disabled_plugins = ["io.containerd.grpc.v1.cri"]
