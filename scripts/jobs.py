@@ -73,7 +73,7 @@ SLOW_PULL = "Tests/System/test_pulls.py::test_silent_registry"
 AUTO_ENGINE = "Tests/System/layers/test_plain_host.py::test_killed_gate_gives_no_zeros"
 # InterleavingTests; InterruptionTests and survives_kills_and_boots; takes_over; aPostponedRestartFollowsLater.
 SLOW_INSTALLER = "follows_overrides outlasts_signal stays_registered labels_namespace outlasts_chunksnap takes_over_earlier stands_by"
-SLOW_INSTALLER += " removes_by_hand keeps_slow_container"
+SLOW_INSTALLER += " removes_by_hand keeps_slow_container runs_verifiers"
 # These test how the agent talks to registries and peers, so one engine is enough. Chaos covers those faults with every engine.
 ANY_ENGINE = (
     "^EndToEndTests[.]EndToEnd/(Cluster(Diagnosis|Indexes|Scenarios|View)|Compression|HostedRegistries|HostileMembers|IndexLookups"

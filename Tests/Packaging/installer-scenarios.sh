@@ -574,6 +574,24 @@ setpriv --pdeathsig KILL $data/data/v1/bin/containerd -c $data/agent/etc/contain
     removes
 }
 
+# A verifier that is installed later must run. From containerd 2.2 on, that takes a restart, since the CRI has left the transfer service.
+runs_verifiers() {
+    local count=0 derived=/run/chunkd-containerd/config.toml
+    installs
+    start_pod chunkgate-host supervise
+    await on systemctl is-active chunkgate-remove.timer
+    restarts 1 "the installation"
+    if on grep -qx 'use_local_image_pull = true' $derived; then count=1; fi
+    on install -D /bin/true /opt/containerd/image-verifier/bin/verify
+    await on sh -c "grep -x 'use_local_image_pull = false' $derived && test ! -e /opt/chunkd/containerd-trial"
+    end_pod
+    installs
+    restarts $count "a new verifier"
+    is_default || fail "chunkd is not the default"
+    on rm -r /opt/containerd/image-verifier
+    removes
+}
+
 # A killed pod is replaced by the standby agent, which gives way to the next pod.
 stands_by() {
     local list=$root/usr/share/chunkd/agent-files losses=/var/lib/chunkd/agent/losses

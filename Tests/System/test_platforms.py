@@ -186,6 +186,13 @@ def test_gke(machine):
     assert (machine.start_pod(hosts)[0], machine.shares(), machine.host_warns(hosts)) == ("done", True, False)
 
 
+@pytest.mark.parametrize("imports", ["", "imports = []\n"])
+def test_default_import(machine, imports):
+    machine.write(CONFIG, f'{imports}{DISCARDING}config_path = "{HOSTS}"\n')
+    machine.write("/etc/containerd/conf.d/runtime.toml", f'{DISCARDING}config_path = "/etc/containerd/other.d"\n')
+    assert (machine.start_pod(HOSTS)[0] == "done") == machine.shares()
+
+
 def test_import(machine):
     machine.write(CONFIG, f'imports = ["/etc/containerd/conf.d/*.toml"]\n{DISCARDING}config_path = "{HOSTS}"\n')
     machine.write("/etc/containerd/conf.d/runtime.toml", DISCARDING.removesuffix(f"[{OLD}.registry]\n"))

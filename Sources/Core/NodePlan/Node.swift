@@ -74,6 +74,8 @@ package struct Node: Equatable, Sendable {
         package var adoptionFailure: String?
         /// Whether this run has found images that chunksnap cannot get by a copy, an unpack or a pull.
         package var hasStrandedImages = false
+        /// Whether the node has got image verifiers, which this process does not run because of chunkd's settings.
+        package var skipsVerifiers: Bool = false
 
         package init() {}
 

@@ -11,6 +11,8 @@ package struct Paths: Equatable, Sendable {
     package static let applied = "/run/chunkd-containerd"
     /// chunksnap has served that containerd. Its next start empties the directory.
     package static let confirmed = applied + "/confirmed"
+    /// A link to the directory of image verifiers, if that containerd has left the transfer service. chunksnap reads it too.
+    package static let skippedVerifiers: String = applied + "/skipped-verifiers"
     /// The instance that has lost chunkd as its default, once it lists no image that overlayfs cannot unpack.
     static let forgotten = note("containerd-forgotten")
     package static let registries = "/etc/containerd/certs.d"

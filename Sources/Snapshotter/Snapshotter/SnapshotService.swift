@@ -17,6 +17,8 @@ package struct SnapshotService: Sendable {
     let reuse: LayerReuse?
     private let delayed: DelayedPulls?
     private let sweeper: PullSweeper?
+    /// The directory of the image verifiers that containerd does not run: docs/internals/formats/node.md.
+    private let skippedVerifiers: String
     let counters: SnapshotCounters = SnapshotCounters()
     private let upkeep = UpkeepState()
     /// Nanoseconds since 1970.
@@ -29,18 +31,19 @@ package struct SnapshotService: Sendable {
     static let maxLabels = 256
 
     /// Marks a snapshot whose lower layers were not ready when `Prepare` returned.
-    private static let postponedLabel: String = "chunkd.io/postponed"
+    static let postponedLabel: String = "chunkd.io/postponed"
     /// Time for which `Prepare` waits for lost layers if its caller needs the mounts at once.
     private static let repairLimit: Duration = .seconds(10)
 
     init(
         ledger: SnapshotLedger, host: any SnapshotHost, logger: Logger,
         reuse: LayerReuse? = nil, delayed: DelayedPulls? = nil, sweeper: PullSweeper? = nil,
-        now: @escaping @Sendable () -> Int64
+        skippedVerifiers: String = "/run/chunkd-containerd/skipped-verifiers", now: @escaping @Sendable () -> Int64
     ) {
         self.reuse = reuse
         self.delayed = delayed
         self.sweeper = sweeper
+        self.skippedVerifiers = skippedVerifiers
         self.ledger = ledger
         self.host = host
         self.logger = logger
@@ -64,6 +67,7 @@ package struct SnapshotService: Sendable {
             throw SnapshotError(.invalid, "a layer before its parent: remove `rebase` from this plugin's capabilities")
         }
         if let target = LayerTarget(labels) {
+            try requireVerification()
             let layer = SnapshotRecord(
                 name: target.name, parent: parent.isEmpty ? nil : parent, kind: .committed, created: now(),
                 labels: labels)
@@ -76,6 +80,14 @@ package struct SnapshotService: Sendable {
             }
         }
         return try await add(.active, key, parent: parent, labels: labels)
+    }
+
+    /// Keeps the CRI from pulling between the installation of an image verifier and the restart that makes it run.
+    private func requireVerification() throws(SnapshotError) {
+        guard Caller.containerd?.namespace == "k8s.io", (try? Directory.names(skippedVerifiers))?.isEmpty == false
+        else { return }
+        throw SnapshotError(
+            .precondition, "the node has new image verifiers, which containerd runs only after its restart: try again")
     }
 
     /// Makes a read-only snapshot.
@@ -109,7 +121,9 @@ package struct SnapshotService: Sendable {
             return try await mounts(of: record, ancestors, isNew: true)
         }
         // The CRI ignores the mounts of a container's `Prepare`, and asks for them again without a lock.
-        let asksAgain: Bool = caller.hasLease && record.kind == .active && LayerTarget(record.labels) == nil
+        // An unpacker does not, and from containerd 2.4 on it takes a read-only mount for a layer that is complete.
+        let isLayer: Bool = record.labels[SnapshotLedger.targetLabel] != nil
+        let asksAgain: Bool = caller.hasLease && record.kind == .active && !isLayer
         let limit = WaitLimit(asksAgain ? PendingLayers.prepareLimit : Self.repairLimit)
         do {
             return try await Caller.$waitLimit.withValue(limit) { try await mounts(of: record, ancestors, isNew: true) }
@@ -217,6 +231,8 @@ package struct SnapshotService: Sendable {
         try Self.check(name, labels)
         let record = try await ledger.record(name)
         var changed = mask.isEmpty || mask.contains("labels") ? labels : record.labels
+        // containerd does not know this label, and would drop it when it replaces all.
+        changed[Self.postponedLabel] = record.labels[Self.postponedLabel]
         for path in mask where path != "labels" {
             guard path.hasPrefix("labels.") else {
                 throw SnapshotError(.invalid, "cannot change \(path) of a snapshot, only labels")

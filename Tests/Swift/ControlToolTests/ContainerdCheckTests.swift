@@ -1,5 +1,6 @@
 import ControlAPI
 import ControlTool
+import TestSupport
 import Testing
 
 @Suite struct ContainerdCheckTests {
@@ -51,6 +52,19 @@ import Testing
     @Test(arguments: [version2, version3]) func aRuntimeHandlerAloneIsReported(text: String) {
         let check = judge(text + Self.plugin, startsWithNode: false)
         #expect(check?.status == .warn && check?.advice.hasPrefix("make it the default") == true)
+    }
+
+    @Test func verifiersThatLocalPullsSkipAreReported() throws {
+        let directory = try TemporaryDirectory()
+        let verifiers: String = "[plugins.'io.containerd.image-verifier.v1.bindir']\nbin_dir = '\(directory.path)'\n"
+        func text(isLocal: Bool) -> String {
+            Self.version3.replacing("'overlayfs'", with: "'chunkd'\nuse_local_image_pull = \(isLocal)") + verifiers
+                + Self.plugin
+        }
+        #expect(judge(text(isLocal: true))?.status == .ok)
+        try directory.write("verify", "")
+        #expect(judge(text(isLocal: true))?.found.contains("does not run the image verifiers") == true)
+        #expect(judge(text(isLocal: false))?.status == .ok)
     }
 
     @Test(arguments: [version2, version3]) func aNodeThatWouldLockItselfOutIsRecognised(text: String) {

@@ -118,6 +118,21 @@ import Testing
         #expect(try step("2.3.4", main) == nil)
     }
 
+    @Test(arguments: [
+        ("2.2.10", false), ("2.3.8", false), ("2.3.9", true), ("2.4.3", false), ("v2.4.4-1", true), ("2.5.0", true),
+    ])
+    func dropInsAreLoadedWithoutImports(release: String, loads: Bool) throws {
+        let table: String = "version = 3\n[\(Self.new).registry]\nconfig_path = "
+        try root.write("etc/containerd/conf.d/a.toml", table + "'\(Self.directory)'")
+        #expect(try (step(release, nil) == nil) == loads)
+        #expect(try (step(release, table + "'/other'") == nil) == loads)
+        for imports in ["[]", "['other.d/*.toml']"] {
+            #expect(try step(release, "imports = \(imports)\n\(table)'/other'") != nil)
+        }
+        try root.write("etc/containerd/conf.d/b.toml", table + "'/other'")
+        #expect(try (step(release, table + "'\(Self.directory)'") != nil) == loads)
+    }
+
     @Test func anImportReplacesTheWholeSectionInVersion1_7() throws {
         let main: String =
             "version = 2\nimports = ['a.toml']\n[\(Self.old).registry]\nconfig_path = '\(Self.directory)'"

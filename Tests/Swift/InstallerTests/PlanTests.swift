@@ -286,6 +286,15 @@ import Testing
         #expect(try await node.run() == .done && node.restarts == 0 && node.active[Units.lease] != nil)
     }
 
+    @Test func aNewImageVerifierCostsOneRestart() async throws {
+        let node = try await installed(.kubeadm)
+        node.change = { [unowned node] in $0.runtime.skipsVerifiers = node.restarts == 0 }
+        for _ in 0..<2 {
+            #expect(try await node.run() == .done && node.restarts == 1)
+            #expect(node.startsPods && node.settings?.isDefault == true)
+        }
+    }
+
     /// Release 0.2.0 left inline mirrors in place.
     @Test(arguments: [(Layout.kubeadm, 0), (.gke, 1)]) func theShellInstallersNodeIsTakenOver(
         layout: Layout, restarts: Int

@@ -29,6 +29,8 @@ final class ScriptedHost: SnapshotHost {
         var lost: Set<Digest> = []
         /// The images that were asked for lost layers.
         var refetched: [Digest] = []
+        /// Whether fetching lost layers takes longer than the call may wait.
+        var exceedsWaitLimit = false
         var addFailure: SnapshotError?
         var needsMetacopy = false
         var padding = OverlayPadding(directory: "/e", needed: 0, uniform: 0)
@@ -117,6 +119,10 @@ final class ScriptedHost: SnapshotHost {
         try attempt { $0.added[layer.id] = layer }
     }
     func fetchLayers(of image: SnapshotRecord.Image, from lowest: Digest) async throws(SnapshotError) {
+        if state.withLock({ $0.exceedsWaitLimit }), let limit = Caller.waitLimit {
+            limit.isExceeded.store(true, ordering: .relaxed)
+            throw .cancelled
+        }
         try attempt { state in
             state.refetched.append(image.manifest)
             if !state.isUndecided { state.lost = [] }
@@ -173,6 +179,7 @@ struct Rig {
         let time = Mutex<Int64>(1_700_000_000_000_000_000)
         service = SnapshotService(
             ledger: ledger, host: host, logger: Logger(label: "test") { _ in SwiftLogNoOpLogHandler() },
+            skippedVerifiers: directory.path + "/verifiers",
             now: {
                 time.withLock { time in
                     time += 1_000_000_001

@@ -68,6 +68,17 @@ package struct ContainerdConfig: Equatable, Sendable {
             && ["mirrors", "configs", "auths"].allSatisfy { tree[registry + [$0]]?.entries.isEmpty ?? true }
     }
 
+    static let transferPlugin: [String] = ["plugins", "io.containerd.transfer.v1.local"]
+
+    /// Whether the transfer service downloads every layer of an image that is published in two compressions, whatever the
+    /// snapshotter says. Later patches of containerd 2.2 do so, which is the first release with this setting.
+    var transfersEveryCompression: Bool { tree[Self.transferPlugin + ["max_concurrent_unpacks"]] != nil }
+
+    /// Where the transfer service looks for image verifiers, at each pull. Local pulls run none.
+    package var verifierDirectory: String? {
+        setting(["plugins", "io.containerd.image-verifier.v1.bindir", "bin_dir"])
+    }
+
     /// The directories of `config_path`, in order. From 2.2 on there is a default. `HostsLookup` says whether pulls
     /// read them.
     package func hostsDirectories(release: ContainerdRelease?) -> [String] {
@@ -82,14 +93,19 @@ package struct ContainerdRelease: Equatable, Sendable {
     package let text: String
     /// The major and minor version: 107, 201.
     package let number: Int
+    private let patch: Int
+
+    /// Whether it loads `ContainerdFiles.defaultImport` unless the main file has `imports`.
+    package var hasDefaultImport: Bool { (number, patch) >= (204, 4) || number == 203 && patch >= 9 }
 
     /// From `v2.1.4-k3s1`, or the output of `containerd --version`.
     package init?(_ text: String) {
         let words = text.words
         guard let word = words.count > 2 ? words[2] : words.first else { return nil }
-        let numbers = word.split { !$0.isNumber }.prefix(2).compactMap { UInt16($0) }
-        guard numbers.count == 2 else { return nil }
+        let numbers = word.split { !$0.isNumber }.prefix(3).map { UInt16($0).map(Int.init) }
+        guard numbers.count >= 2, let major = numbers[0], let minor = numbers[1] else { return nil }
         self.text = word
-        number = Int(numbers[0]) * 100 + Int(numbers[1])
+        number = major * 100 + minor
+        patch = numbers.count == 3 ? numbers[2] ?? 0 : 0
     }
 }

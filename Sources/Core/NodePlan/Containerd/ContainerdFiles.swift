@@ -2,6 +2,7 @@
 /// defaults, migration and merging to the settings that decide where pulls look for `hosts.toml`, and to no others.
 package struct ContainerdFiles: Sendable {
     package static let mainPath: String = "/etc/containerd/config.toml"
+    package static let defaultImport: String = "/etc/containerd/conf.d/*.toml"
 
     private static let shortName: String = "cri"
     private static let oldName: String = "io.containerd.grpc.v1.cri"

@@ -6,6 +6,8 @@ package struct Derivation: Equatable, Sendable {
     package let changes: TOML
     /// Whether inline mirrors and TLS settings were dropped, because the hosts directory has them.
     package let isTranslated: Bool
+    /// Whether the CRI leaves the transfer service for local pulls, which take one manifest and run no image verifiers.
+    package let leavesTransferService: Bool
 
     package static let header =
         "# Derived by chunkd at each start of containerd. Change the node's own configuration, not this file.\n"
@@ -26,8 +28,19 @@ package struct Derivation: Equatable, Sendable {
         ])
     }
 
-    /// - Parameter canDrop: false if the node's settings stay in force, as they do below an imported file.
-    package init(_ node: ContainerdConfig, _ settings: ContainerdSettings, canDrop: Bool = true) throws(InstallError) {
+    /// The transfer service's settings, and their names for local pulls.
+    private static let localNames: [String: String] = [
+        "max_concurrent_downloads": "max_concurrent_downloads", "sync_fs": "image_pull_with_sync_fs",
+        "concurrent_layer_fetch_buffer": "concurrent_layer_fetch_buffer",
+        "enforce_destination_policy": "enforce_local_pull_destination_policy",
+    ]
+
+    /// - Parameters:
+    ///   - canDrop: false if the node's settings stay in force, as they do below an imported file.
+    ///   - hasVerifiers: whether the node's `verifierDirectory` exists.
+    package init(
+        _ node: ContainerdConfig, _ settings: ContainerdSettings, canDrop: Bool = true, hasVerifiers: Bool = false
+    ) throws(InstallError) {
         guard node.tree[["proxy_plugins", "chunkd"]] == nil else {
             throw InstallError("containerd already has a snapshotter named chunkd in its own configuration")
         }
@@ -49,6 +62,9 @@ package struct Derivation: Equatable, Sendable {
         }
         Self.addPlugin(to: &changes, node, settings, replacing: snapshotter)
         if settings.isDefault { try Self.makeDefault(in: &changes, node, replacing: snapshotter) }
+        leavesTransferService =
+            settings.isDefault && node.usesTransferService && node.transfersEveryCompression && !hasVerifiers
+        if leavesTransferService { Self.pullLocally(in: &changes, node) }
         if settings.hasClass { try Self.addClass(to: &changes, node, like: model) }
         self.changes = changes
         config = base.merging(changes)
@@ -61,10 +77,10 @@ package struct Derivation: Equatable, Sendable {
         // containerd 1.7 cannot map owners on mounts, and would fail to start pods in user namespaces.
         if node.isModern { plugin[["capabilities"]] = .array([.string("remap-ids")]) }
         plugin[["exports", "root"]] = .string(settings.stateDirectory)
-        // Only the transfer service runs image verifiers, so it stays wherever the node uses it.
+        // `ctr` uses the transfer service even if the CRI leaves it.
         if node.usesTransferService {
             plugin[["exports", "enable_remote_snapshot_annotations"]] = .string("true")
-            let path = ["plugins", "io.containerd.transfer.v1.local", "unpack_config"]
+            let path = ContainerdConfig.transferPlugin + ["unpack_config"]
             let entry = ["platform": TOML.string("linux/" + architecture), "snapshotter": .string(snapshotter)]
             let ours = entry.merging(["snapshotter": .string("chunkd"), "differ": .string("walking")]) { $1 }
             // Any entry replaces the default list.
@@ -75,6 +91,16 @@ package struct Derivation: Equatable, Sendable {
             changes[node.images + ["disable_snapshot_annotations"]] = .literal("false")
         }
         changes[["proxy_plugins", "chunkd"]] = plugin
+    }
+
+    private static func pullLocally(in changes: inout TOML, _ node: ContainerdConfig) {
+        changes[node.images + ["use_local_image_pull"]] = .literal("true")
+        changes[node.images + ["disable_snapshot_annotations"]] = .literal("false")
+        for (name, localName) in localNames {
+            if let value = node.tree[ContainerdConfig.transferPlugin + [name]] {
+                changes[node.images + [localName]] = value
+            }
+        }
     }
 
     private static func makeDefault(

@@ -131,7 +131,7 @@ enum ContainerdSwitch {
     }
 
     private static func runs(with settings: ContainerdSettings, _ runtime: Node.Runtime) -> Bool {
-        guard runtime.settings == settings else { return false }
+        guard runtime.settings == settings, !runtime.skipsVerifiers else { return false }
         // An earlier release has left inline mirrors in place, which exclude the hosts directory.
         let derivation = runtime.config.flatMap {
             try? Derivation($0, settings, canDrop: runtime.platform.embedded == nil)

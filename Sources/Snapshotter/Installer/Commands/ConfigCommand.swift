@@ -19,7 +19,8 @@ struct ConfigCommand {
             guard !wanted.hasClass else {
                 throw InstallError("CLASS=true: chunkd has no runtime class. Delete that line, and set DEFAULT=true")
             }
-            let derivation = try Derivation(config(read(words[0])), wanted)
+            let node: ContainerdConfig = try config(read(words[0]))
+            let derivation = try Derivation(node, wanted, hasVerifiers: hasVerifiers(node))
             print(Derivation.hostHeader + derivation.config.document, terminator: "")
         case ("prepare", 2...): try prepare(words[0], importing: nil, command: Array(words[1...]))
         case ("import", 3...):
@@ -39,6 +40,8 @@ struct ConfigCommand {
     }
 
     private func config(_ dump: String) throws -> ContainerdConfig { ContainerdConfig(try TOML(parsing: dump)) }
+
+    private func hasVerifiers(_ node: ContainerdConfig) -> Bool { node.verifierDirectory.flatMap(files.kind) != nil }
 
     private func settings(_ text: String) throws -> ContainerdSettings {
         guard let settings = ContainerdSettings(text: text) else {
@@ -98,9 +101,12 @@ struct ConfigCommand {
             guard settings != wanted else { throw error }
             InstallLog().say("\(error): chunkd stays registered, but is not the default snapshotter")
         }
-        let derivation = try Derivation(node, settings, canDrop: file == nil)
-        // The files may hold passwords of registries.
-        try files.makeDirectory(applied, mode: 0o700)
+        let derivation = try Derivation(node, settings, canDrop: file == nil, hasVerifiers: hasVerifiers(node))
+        // chunksnap follows the link. The files may hold passwords of registries.
+        try files.makeDirectory(applied, mode: 0o711)
+        if derivation.leavesTransferService, let directory = node.verifierDirectory {
+            try files.link(applied + "/" + Paths.skippedVerifiers.lastComponent, to: directory)
+        }
         try files.write(applied + "/node.toml", dump, mode: 0o600)
         if let file {
             let changes = derivation.changes.merging(.table(["version": .literal("3")]))

@@ -32,6 +32,7 @@ struct Supervisor {
             let isTrusting =
                 !pod.exists(HostMachine.indexerAuthority.parentDirectory)
                 || pod.read(HostMachine.indexerAuthority)?.isEmpty == false
+            let hadSkippedVerifiers: Bool = machine.files.hasSkippedVerifiers
             let outcome = await converge()
             switch outcome {
             case .done where isTrusting: report.write(.done)
@@ -50,6 +51,8 @@ struct Supervisor {
             )
             while Monotonic.now < end, FileStamp(path: HostMachine.indexerAuthority) == authority {
                 try await Task.sleep(for: .milliseconds(isTrusting ? 1000 : 200))
+                // chunksnap refuses pulls until containerd runs them.
+                if !hadSkippedVerifiers, machine.files.hasSkippedVerifiers { break }
                 guard FileStamp(path: socket) != containerd else { continue }
                 report.write(.waiting, "containerd is restarting")
                 break

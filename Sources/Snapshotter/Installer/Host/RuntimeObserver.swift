@@ -4,6 +4,10 @@ internal import LinuxSystem
 internal import NodePlan
 internal import TOMLReading
 
+extension NodeFiles {
+    var hasSkippedVerifiers: Bool { kind(Paths.skippedVerifiers) == S_IFDIR && !names(Paths.skippedVerifiers).isEmpty }
+}
+
 /// Finds the node's containerd, and reads its state.
 final class RuntimeObserver {
     /// How long containerd may take to answer after a start. systemd gives a unit with Type=notify 90 s.
@@ -198,6 +202,7 @@ final class RuntimeObserver {
         runtime.instance = "\(files.text("/proc/sys/kernel/random/boot_id")?.words.first ?? ""):\(process)"
         runtime.hasSnapshotter = plugins.contains { $0.id == "chunkd" && !$0.hasInitErr }
         if let embedded = runtime.platform.embedded { identify(&runtime, embedded, pid: process) }
+        runtime.skipsVerifiers = runtime.applied != nil && files.hasSkippedVerifiers
         // The node's configuration allowed only a part of the settings. It may allow all of them by now.
         if !hasFailed, runtime.applied != nil, let command = files.text(Paths.applied + "/command"),
             let current = tree("current", configuration(of: command.split(separator: "\0").map(String.init)))

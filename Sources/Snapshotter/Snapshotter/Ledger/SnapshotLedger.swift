@@ -141,6 +141,9 @@ package final class SnapshotLedger: Sendable {
         try await write { database in
             let record = try Self.record(key, database)
             guard record.kind == .active else { throw Self.notActive(record) }
+            guard record.labels[SnapshotService.postponedLabel] == nil else {
+                throw SnapshotError(.precondition, "snapshot \(key) has no files, since it could not be mounted")
+            }
             guard try Self.id(of: name, database) == nil else {
                 throw SnapshotError(.exists, "snapshot \(name) already exists")
             }

@@ -60,6 +60,10 @@ package struct ContainerdConfiguration {
         let handlers: [TOML] = Self.runtimes.flatMap { (tree[$0]?.entries ?? [:]).values }
         return isDefault || handlers.contains { $0[["snapshotter"]] == .string("chunkd") }
     }
+    /// The directory of image verifiers, if the CRI is told to use local pulls, which run none.
+    var skippedVerifiers: String? {
+        ofImages("use_local_image_pull") == "true" ? ContainerdConfig(tree).verifierDirectory : nil
+    }
     /// Whether containerd tells snapshotters the image and layer of a snapshot.
     package var annotates: Bool {
         ofImages("disable_snapshot_annotations") == "false"

@@ -79,6 +79,33 @@ import Testing
         #expect(own.map { $0[["snapshotter"]]?.scalar } == ["native", "chunkd"])
     }
 
+    @Test func pullsTakeOneCompressionUnlessTheNodeVerifiesImages() throws {
+        let text = """
+            [plugins.'io.containerd.transfer.v1.local']
+            max_concurrent_unpacks = 1
+            max_concurrent_downloads = 8
+            concurrent_layer_fetch_buffer = 4096
+            sync_fs = true
+            enforce_destination_policy = false
+            """
+        let node = try Layout(name: "", release: "2.4.4", settings: text).config()
+        let local = ContainerdConfig(try Derivation(node, settings).config)
+        let expected: [String: String] = [
+            "use_local_image_pull": "true", "disable_snapshot_annotations": "false", "max_concurrent_downloads": "8",
+            "concurrent_layer_fetch_buffer": "4096", "image_pull_with_sync_fs": "true",
+            "enforce_local_pull_destination_policy": "false",
+        ]
+        for (name, value) in expected { #expect(local.value(node.images + [name]) == value, "\(name)") }
+        #expect(local.value(["proxy_plugins", "chunkd", "exports", "enable_remote_snapshot_annotations"]) == "true")
+
+        var registered: ContainerdSettings = settings
+        registered.isDefault = false
+        for kept in [try Derivation(node, settings, hasVerifiers: true), try Derivation(node, registered)] {
+            #expect(!kept.leavesTransferService)
+            #expect(expected.keys.allSatisfy { kept.changes[node.images + [$0]] == nil })
+        }
+    }
+
     @Test func theDefaultsDoNotReplaceAMissingConfigurationFile() throws {
         for arguments in [["--config", "/late.toml"], ["-c=/late.toml"]] {
             let command = ["containerd"] + arguments

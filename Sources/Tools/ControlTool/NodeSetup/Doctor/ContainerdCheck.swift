@@ -119,6 +119,11 @@ package enum ContainerdCheck {
                 .fail, "does not tell snapshotters which image a layer belongs to: native images fail",
                 "set disable_snapshot_annotations = false: docs/install/host.md")
         }
+        if let directory = containerd.skippedVerifiers, (try? Directory.names(directory))?.isEmpty == false {
+            return check(
+                .warn, "does not run the image verifiers in \(directory)",
+                "derive its configuration again from the original, and restart it: docs/install/host.md")
+        }
         guard containerd.hasRoot else {
             return check(
                 .warn, "uses chunkd for all containers, but cannot tell the kubelet where images are stored",

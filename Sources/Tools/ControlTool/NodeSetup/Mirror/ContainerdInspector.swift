@@ -30,7 +30,7 @@ struct ContainerdInspector {
             if hostsDirectory.hasSuffix("/" + Self.embeddedDirectory) { return nil }
             return otherDirectory("\(Self.embeddedDirectory) in the data directory of k3s or RKE2")
         }
-        let loaded: [(path: String, tree: TOML)] = try load()
+        let loaded: [(path: String, tree: TOML)] = try load(release)
         // Other distributions keep the file, and the directory, elsewhere.
         if loaded.isEmpty, hostsDirectory.parentDirectory != ContainerdFiles.mainPath.parentDirectory { return nil }
         let files = ContainerdFiles(loaded, release: release)
@@ -64,16 +64,20 @@ struct ContainerdInspector {
     }
 
     /// Breadth first, as containerd's `LoadConfig`.
-    private mutating func load() throws -> [(path: String, tree: TOML)] {
+    private mutating func load(_ release: ContainerdRelease) throws -> [(path: String, tree: TOML)] {
         var files: [(path: String, tree: TOML)] = []
-        var pending: [String] = [ContainerdFiles.mainPath]
+        let main: TOML? = try tree(of: ContainerdFiles.mainPath)
+        var pending: [String] = main == nil ? [] : [ContainerdFiles.mainPath]
+        if release.hasDefaultImport, main?[["imports"]] == nil {
+            pending += try matches(of: ContainerdFiles.defaultImport)
+            guard pending.count <= Self.maxFiles else {
+                throw SystemError(E2BIG, "import", ContainerdFiles.defaultImport)
+            }
+        }
         while !pending.isEmpty {
             let path: String = pending.removeFirst()
             if files.contains(where: { $0.path == path }) { continue }
-            guard let tree = try tree(of: path) else {
-                if files.isEmpty { return [] }
-                throw SystemError(ENOENT, "import", path)
-            }
+            guard let tree = try tree(of: path) else { throw SystemError(ENOENT, "import", path) }
             files.append((path, tree))
             for pattern in tree[["imports"]]?.items.compactMap(\.scalar) ?? [] {
                 pending += try matches(of: pattern.hasPrefix("/") ? pattern : path.parentDirectory + "/" + pattern)
