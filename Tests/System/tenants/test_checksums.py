@@ -1,19 +1,23 @@
-"""A tenant knows the checksums of a private image's chunks, and its own registry has none of their bytes."""
+"""A tenant knows the checksums of a private image's chunks, and its own registry lacks their bytes."""
 
 import contextlib
+import dataclasses
 import hashlib
 import json
 import random
 import shutil
+from pathlib import Path
 
 import harness
 import pytest
 import rig
+from rig.container_host import index
 from rig.fleet import Fleet
-from rig.memory_registry import LOGIN, Layer, MemoryRegistry
+from rig.memory_registry import LOGIN, OCI, Image, Layer, MemoryRegistry, digest
 
 BUSYBOX = shutil.which("busybox")
-ONE_CHUNK, MANY_CHUNKS = 46 * 4096, 3 << 20
+MEBIBYTE = 1 << 20
+ONE_CHUNK, MANY_CHUNKS = 46 * 4096, 3 * MEBIBYTE
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +41,7 @@ class Secret:
         assert self.read(image.reference, is_owner=True), "the owner cannot read the file"
 
     def without_data(self, registry, repository, names_layer=False):
-        """A native image with the file's chunk index, and zeros for its data."""
+        """A native image with the file's chunk index, and zeros for its data. `names_layer` may be "by digest"."""
         if names_layer:
             source = self.tenants.push(f"source/{self.name}:1", [self.layer]).reference
         else:
@@ -49,8 +53,37 @@ class Secret:
         self.tenants.content.pop(f"source/{self.name}", None)
         content = self.tenants.content.pop(f"built/{self.name}")
         blob = max(json.loads(content["2"])["layers"], key=lambda layer: layer["size"])
+        if names_layer == "by digest":
+            manifest = content["2"].replace(blob["digest"].encode(), self.layer.diff_id.encode()).replace(b"dev.chunkd.layer", b"other")
+            content |= {"2": manifest, digest(manifest): manifest}
+            blob["digest"] = self.layer.diff_id
         registry.content[f"{repository}/{self.name}"] |= content | {blob["digest"]: bytes(blob["size"])}
         return f"{registry.host}/{repository}/{self.name}:2"
+
+    def as_model(self, registry, repository):
+        """An artifact with the file and a signed index."""
+        def descriptor(media_type, blob):
+            return {"mediaType": media_type, "digest": digest(blob), "size": len(blob)}
+
+        file = descriptor("application/octet-stream", self.content) | {"annotations": {"org.opencontainers.image.title": "file"}}
+        manifest = json.dumps({"schemaVersion": 2, "mediaType": OCI + "manifest.v1+json", "artifactType": f"application/vnd.{repository}",
+                               "config": descriptor("application/vnd.oci.empty.v1+json", b"{}"), "layers": [file]}).encode()
+        registry.content["staging"] = {"1": manifest} | {digest(blob): blob for blob in (manifest, b"{}", self.content)}
+        staged = index(Image(f"{registry.host}/staging:1", "staging", "1", digest(manifest), digest(b"{}"), []))
+        name = f"{repository}/{self.name}"
+        registry.content[name] = registry.content.pop("staging")
+        return dataclasses.replace(staged, reference=f"{registry.host}/{name}:1", repository=name)
+
+    def volume(self, model, **fields):
+        """Asks as the CSI driver does. Returns None if the volume is refused."""
+        request = json.dumps({"reference": model.reference, **fields})
+        reply = rig.run("curl", "-sS", "--unix-socket", self.node.sockets / "control.sock", "--json", request, "http://chunkd/v1/volumes")
+        return json.loads(reply.splitlines()[-1]).get("result")
+
+    def is_in(self, volume):
+        with contextlib.suppress(OSError):
+            return bool(volume) and Path(f"{self.node.containerd.root}{volume['mountPath']}/file").read_bytes() == self.content
+        return False
 
     def pull(self, reference, is_owner=False):
         self.node.containerd.cri("Image", "PullImage", image={"image": reference}, **({"auth": LOGIN} if is_owner else {}))
@@ -79,13 +112,37 @@ def test_private_chunks_stay_private(secret, size, names_layer):
     assert not file.read(file.without_data(file.tenants, "thief", names_layer))
 
 
-def test_image_that_waits_for_the_layer(secret):
-    file = secret(ONE_CHUNK)
-    thief = file.without_data(file.tenants, "thief", names_layer=True)
+@pytest.mark.parametrize("size, names_layer", [(ONE_CHUNK, True), (MANY_CHUNKS, True), (MANY_CHUNKS, "by digest")])
+def test_image_that_waits_for_the_layer(secret, size, names_layer):
+    file = secret(size)
+    thief = file.without_data(file.tenants, "thief", names_layer)
     with contextlib.suppress(rig.Failed):
         file.pull(thief)
     file.run_in("private")
     assert not file.read(thief)
+
+
+def test_model_that_waits_for_the_file(secret):
+    """The tenant has the signed index, and an earlier version that differs in the first chunk."""
+    file = secret(MANY_CHUNKS)
+    with MemoryRegistry() as own:
+        model = file.as_model(own, "thief")
+        own.content[model.repository][digest(file.content)] = bytes(MEBIBYTE) + file.content[MEBIBYTE:]
+        thief = file.volume(model, download="on-demand")
+        original = file.as_model(file.owners, "private")
+        assert file.is_in(file.volume(original, credentials=LOGIN)), "the owner cannot read the file"
+        assert not file.is_in(thief)
+        assert not file.is_in(file.volume(model))
+
+
+@pytest.mark.parametrize("is_configured", [True, False])
+def test_model_with_an_index(secret, is_configured):
+    """A volume is lazy if the node's settings name its registry, and downloaded otherwise."""
+    file = secret(MANY_CHUNKS)
+    with MemoryRegistry() as other:
+        volume = file.volume(file.as_model(file.owners if is_configured else other, "public"), download="on-demand")
+        assert volume["residentChunks"] == (0 if is_configured else volume["chunks"])
+        assert file.is_in(volume)
 
 
 @pytest.mark.parametrize("source, target", [("private", "private"), ("public", "other")])

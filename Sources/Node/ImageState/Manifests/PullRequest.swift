@@ -28,6 +28,8 @@ package struct PullRequest: Sendable {
     package var scope: [Digest]?
     /// In a pull for containers, the number of the lowest layers that containerd has already. Otherwise nil.
     package var inheritedLayers: Int?
+    /// Whether containerd asks for the image.
+    package var isFromContainerd: Bool = false
     /// Whether a model's files are needed whole and in order.
     package var isStreamed: Bool = false
     /// Whether the indexes of a model's files are looked for, and requested after a download.
@@ -44,6 +46,9 @@ package struct PullRequest: Sendable {
     package var provenFiles: Monitor<[Digest: FileAccess]>?
 
     package var isPreheat: Bool { priority == .preheat }
+    /// Whether a pod has chosen the repository, here or on the node that offers the image to this holder. Otherwise the
+    /// administrator has.
+    package var isForTenant: Bool { isFromContainerd || requester?.isExclusive == true || requester?.isNode == true }
 }
 
 /// Receives the compressed bytes that were downloaded, and those of all missing layers.

@@ -95,6 +95,7 @@ package final class PullCoordinator {
         if !isRestoring { loader.onConfigRequest = { [puller] in puller.indexes.sources.beginListing(of: image) } }
         var manifest = try await loader.load(document, sampling: sampling)
         manifest.request.replaysTrace = opener.replayer.isEnabled
+        manifest.request.isFromContainerd = true
         opener.hydrator.noteRequestedForContainers(document.digest)
         return manifest.adding([ImageOrigin(reference: reference, provenAt: 0)])
     }

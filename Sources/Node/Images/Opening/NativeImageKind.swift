@@ -62,18 +62,22 @@ struct NativeImageKind: ImageKind {
     func guideReadAhead() {}
 
     private func blob(_ blob: ChunkdImage.Blob, _ key: BlobKey, isNew: Bool) async throws -> BlobParts {
-        guard isNew, ChunkIndex.count(inFileOf: blob.index.size) == 1 else {
+        // Checksums are enough to write the index of a private layer, and any blob can take that layer's name, by its
+        // annotation or its digest. The administrator's repositories are spared a request for all but the easiest case.
+        guard isNew, manifest.request.isForTenant || ChunkIndex.count(inFileOf: blob.index.size) == 1 else {
             async let index = index(of: blob, isNew: isNew)
             async let table = seekTable(of: blob)
             return try BlobParts(blob, key: key, of: manifest, index: try await index, seek: try await table)
         }
-        // A file's checksum is enough to write such an index for a layer that has no other file.
-        let table = try await seekTable(of: blob)
-        let index = try await index(of: blob, isNew: true) { index, origin in
-            let parts = try BlobParts(blob, key: key, of: manifest, index: index, seek: table)
-            try await access?.requireData(of: parts, at: origin, for: manifest)
+        let table = Task { try await seekTable(of: blob) }
+        defer { table.cancel() }
+        @Sendable func parts(_ index: [UInt8]) async throws -> BlobParts {
+            let seek = try await withTaskCancellationHandler(
+                operation: { try await table.value }, onCancel: table.cancel)
+            return try BlobParts(blob, key: key, of: manifest, index: index, seek: seek)
         }
-        return try BlobParts(blob, key: key, of: manifest, index: index, seek: table)
+        return try await parts(
+            index(of: blob, isNew: true) { try await access?.requireData(of: parts($0), at: $1, for: manifest) })
     }
 
     private func seekTable(of blob: ChunkdImage.Blob) async throws -> [UInt8]? {

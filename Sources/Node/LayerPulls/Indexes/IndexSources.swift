@@ -73,6 +73,15 @@ package struct IndexSources: Sendable {
         }
     }
 
+    /// Whether the requested registry is trusted to have all of a file if it serves a part, as one does that verifies
+    /// uploads. A tenant's own registry could serve the parts that the tenant knows. The model would then get the rest
+    /// when the file's owner brings it to the node, which stores each file once.
+    func trustsRegistry(of request: PullRequest) async -> Bool {
+        let registry: String = request.reference.registry
+        if !request.isForTenant || registry == indexRepository?.registry { return true }
+        return await dependencies.registry.configuredRegistries().contains(registry)
+    }
+
     /// The listing that is known without a further request.
     private func listing(of manifest: ResolvedManifest, in repository: Reference, isPull: Bool) async
         -> LookupMemory.Listing?

@@ -226,7 +226,15 @@ package struct LazyIndexLoader: Sendable {
 
     /// Offers the missing layers with one index. Returns whether none is missing any more.
     private func use(_ source: IndexSource, _ progress: inout Progress) async -> Bool {
-        let layers: [Digest: LazyIndex.Layer] = source.index.layers
+        // Peers and the indexer give an index only for a key. Anyone can put a copy into a repository.
+        let isProven = source.index.artifact == nil
+        var layers: [Digest: LazyIndex.Layer] = source.index.layers
+        if !isProven, progress.manifest.isModel, await !sources.trustsRegistry(of: progress.manifest.request) {
+            for layer in progress.manifest.allLayers where layer.isFile { layers[layer.diffID] = nil }
+            node.logger.info(
+                "a repository's lazy index is not used for files, since the registry is not in this node's settings",
+                metadata: ["image": "\(progress.manifest.request.reference)"])
+        }
         var missing: [(OCIImage.Layer, LazyIndex.Layer)] = []
         for layer in progress.missing {
             guard let parts = layers[layer.diffID] else { continue }
@@ -251,8 +259,6 @@ package struct LazyIndexLoader: Sendable {
             missing.flatMap(\.1.parts) + others.compactMap { layers[$0.diffID]?.attestation })
         let width: Int = source.index.artifact == nil ? Self.peerLayersAtOnce : Self.repositoryLayersAtOnce
         let manifest = progress.manifest
-        // Peers and the indexer give an index only for a key. Anyone can put a copy into a repository.
-        let isProven = source.index.artifact == nil
         var results: [Offered] = await missing.concurrentMap(width: width) {
             await offer($0.0, $0.1, read, for: manifest, isProven: isProven)
         }
