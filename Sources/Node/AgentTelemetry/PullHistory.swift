@@ -24,9 +24,11 @@ package final class PullHistory: Sendable {
 
         func report(now: ContinuousClock.Instant) -> RecentPull {
             var pull: RecentPull = pull
-            let waited: Duration = readWaits.values.reduce(readersSince.map { now - $0 } ?? .zero, +)
+            var waits: [RecentPull.Supplier?: Duration] = readWaits
+            if let readersSince { waits[nil, default: .zero] += now - readersSince }
+            let waited: Duration = waits.values.reduce(.zero, +)
             if waited > .zero { pull.readWaitSeconds = waited / .seconds(1) }
-            pull.readWaitSource = readWaits.filter { $0.key != nil }.max { $0.value < $1.value }?.key?.rawValue
+            pull.readWaitSource = waits.max { $0.value < $1.value }?.key?.rawValue
             return pull
         }
     }

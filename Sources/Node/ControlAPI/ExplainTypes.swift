@@ -151,6 +151,8 @@ package struct ExplainReply: Codable, Equatable, Sendable {
     package var recentPull: RecentPull?
     /// True if the image's pull is still downloading the upper layers, or has ended without them; nil otherwise.
     package var lowerLayersOnly: Bool?
+    /// Why the rest of a mounted image cannot be downloaded, such as its registry's refusal; nil if nothing prevents that.
+    package var strandedReason: String?
 
     package init(subject: String, kind: String, blobs: [ExplainedBlob], pull: [ExplainedPull]? = nil) {
         self.pull = pull

@@ -58,7 +58,7 @@ package struct RecentPull: Codable, Equatable, Sendable {
     package var isUnfinished: Bool?
     /// Time since the pull in which at least one read of the image was waiting for data; nil if none was.
     package var readWaitSeconds: Double?
-    /// Where the data came from for most of that time: `origin` or `peers`. Nil while none has come.
+    /// Where the data came from for most of that time: `origin` or `peers`. Nil if none has come for most of it.
     package var readWaitSource: String?
 
     package init(reference: String, manifestDigest: Digest, method: Method, unixSeconds: Double) {

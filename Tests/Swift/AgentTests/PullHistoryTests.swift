@@ -74,6 +74,8 @@ import Testing
         history.noteReaders(of: image, areWaiting: true, now: start + .seconds(20))
         let pull: RecentPull? = history.all(now: start + .seconds(22))?.first
         #expect(pull?.readWaitSeconds == 10 && pull?.readWaitSource == "origin")
+        let stalled: RecentPull? = history.all(now: start + .seconds(60))?.first
+        #expect(stalled?.readWaitSeconds == 48 && stalled?.readWaitSource == nil)
     }
 
     @Test func theMirrorContinuesAPullThatWasLeftToContainerd() {

@@ -169,7 +169,7 @@ struct Doctor {
         guard !stranded.isEmpty else {
             return DoctorCheck(name: "images", status: .ok, found: "no mounted image is known to have lost its sources")
         }
-        var lines: [String] = stranded.prefix(Self.maxNamed).map { "\($0.name) cannot be completed: \($0.reason)" }
+        var lines: [String] = stranded.prefix(Self.maxNamed).map(\.summary)
         if stranded.count > lines.count { lines.append("and \(stranded.count - lines.count) more") }
         return DoctorCheck(
             name: "images", status: .fail, found: lines.joined(separator: "; "),

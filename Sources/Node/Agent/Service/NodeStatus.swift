@@ -174,8 +174,8 @@ final class NodeStatus: Sendable {
             add("reads_failed", "reads failed in the last five minutes: see chunkctl events")
         }
         if metrics.diskLow.value > 0 { add("disk_low", "disk space is low, and no image can be evicted") }
-        if metrics.strandedImages.value > 0 {
-            add("image_stranded", "a mounted image cannot be completed: see chunkctl doctor")
+        if let image = images.stranded.firstReported.withLock({ $0 }) {
+            add("image_stranded", "\(image.summary); see chunkctl doctor")
         }
         if metrics.snapshots.ledgerDamage?.isComplete == false {
             add("snapshots_damaged", "the snapshot database is damaged and containers may fail: see chunkctl doctor")

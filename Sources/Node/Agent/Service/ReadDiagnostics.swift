@@ -62,6 +62,7 @@ struct ReadDiagnostics {
         if kind == "image", let image, await !images.table.retained.contains(image.digest) {
             reply.pull = images.dependencies.reports.layers(of: image)
             reply.recentPull = recentPull { $0.manifestDigest == image.digest }
+            reply.strandedReason = await images.stranded.all().first { $0.manifest == image.digest }?.reason
             if let info = infos.first(where: { $0.manifest == image.digest }),
                 await images.queries.hasOnlyLowerLayers(info)
             {

@@ -6,6 +6,7 @@ import Eviction
 import FetchScheduling
 import Fetching
 import ImageState
+import LinuxSystem
 import Logging
 import OCISpec
 import Telemetry
@@ -16,6 +17,8 @@ package struct StrandedImage: Equatable, Sendable {
     /// A reference by which it was requested, or else its repository and digest.
     package let name: String
     package let reason: String
+
+    package var summary: String { "\(name) cannot be completed: \(reason)" }
 }
 
 /// Finds and reports mounted images that cannot be completed.
@@ -26,6 +29,8 @@ package final class StrandedImages {
     private let space: SpaceManager
     /// Images that have been reported as impossible to complete.
     private var reported: Set<Digest> = []
+    /// The first of them, for callers that must not wait.
+    package nonisolated let firstReported: Monitor<StrandedImage?> = Monitor(nil)
 
     nonisolated init(_ dependencies: ImageDependencies, _ table: ImageTable, _ space: SpaceManager) {
         (self.dependencies, self.table, self.space) = (dependencies, table, space)
@@ -33,7 +38,9 @@ package final class StrandedImages {
 
     /// The mounted images that cannot be completed, by manifest digest.
     package func all() async -> [StrandedImage] {
-        let lost: [BlobKey: Loss] = await dependencies.fetchQueue.lost()
+        // Reads still wait while credentials may be replaced, so such a blob is not lost yet.
+        let refused: [BlobKey: Loss] = await dependencies.fetchQueue.refused().mapValues { _ in .refused }
+        let lost: [BlobKey: Loss] = await dependencies.fetchQueue.lost().merging(refused) { $1 }
         var found: [StrandedImage] = []
         let suspects: Set<Digest> = table.states.refused.union(space.tooLarge.keys)
             .union(lost.keys.flatMap(table.states.images(with:)))
@@ -76,6 +83,7 @@ package final class StrandedImages {
     func report() async {
         let images: [StrandedImage] = await all()
         dependencies.metrics.strandedImages.set(images.count)
+        firstReported.withLock { $0 = images.first }
         for image in images where !reported.contains(image.manifest) {
             dependencies.metrics.events.note(.imageStranded, image.name, image.reason)
             dependencies.logger.error(

@@ -64,6 +64,7 @@ enum ExplainText {
                 reply.blobs.reduce(0) { $0 &+ $1.residentChunks }, of: reply.blobs.reduce(0) { $0 &+ $1.chunks })
             lines.append("This node has \(share) of \(name).")
         }
+        if let reason: String = reply.strandedReason { lines.append("It cannot be completed: \(reason).") }
         if let seconds: Double = reply.recentPull?.delaySeconds {
             lines.append("The pull spent \(Table.seconds(seconds)) on data for the start, because its source was slow.")
         }
