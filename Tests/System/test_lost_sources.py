@@ -4,10 +4,13 @@ import base64
 import contextlib
 import dataclasses
 import itertools
+import json
 import os
 import pwd
+import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import harness
 import pytest
@@ -88,6 +91,19 @@ def pull(containerd, image, password):
     containerd.begin("Image", "PullImage", image={"image": image.reference}, auth=LOGIN | {"password": password}).result(TIMEOUT)
 
 
+def volume(node, image, password, **fields):
+    """Asks as the CSI driver does, and returns the file `data`."""
+    request = json.dumps({"reference": image.reference, "credentials": LOGIN | {"password": password}, **fields})
+    reply = rig.run("curl", "-sS", "--unix-socket", node.sockets / "control.sock", "--json", request, "http://chunkd/v1/volumes")
+    return Path(f"{node.containerd.root}{json.loads(reply.splitlines()[-1])['result']['mountPath']}/data")
+
+
+def report(node, *arguments):
+    """The output of a command whose status tells whether the node is healthy."""
+    command = node.command("chunkctl", *arguments, "--config", node.config)
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=False, timeout=TIMEOUT).stdout
+
+
 def is_listed(node, image):
     return any(each.id == image.config for each in node.containerd.cri("Image", "ListImages").images)
 
@@ -134,6 +150,38 @@ def test_other_jobs_displace_no_token(node):
                                        cmd=["/busybox", "tail", "-c", "99", "/data"]).stdout == data[-99:]
 
 
+def test_other_volumes_displace_no_token(node):
+    image, data = push(node, "private/volumes")
+    jobs = [f"volume-{number}" for number in range(6)]
+    node.registry.tokens |= set(jobs)
+    with incomplete(node):
+        files = [volume(node, image, job) for job in jobs]
+        node.registry.tokens -= set(jobs[1:])
+        assert not node.is_complete(image)
+        assert subprocess.check_output(["tail", "-c", "99", files[0]], timeout=30) == data[-99:]
+
+
+def test_volume_is_hydrated_at_once(node):
+    image, _ = push(node, "private/hydrated", 4)
+    volume(node, image, LOGIN["password"])
+    # Less than the delay of other mounts.
+    rig.until(8, "the volume is complete", lambda: node.is_complete(image))
+
+
+@pytest.mark.long
+def test_volume_token_that_cannot_be_kept(node):
+    image, _ = push(node, "private/crowded-volume")
+    jobs = [f"crowded-volume-{number}" for number in range(MAX_PINNED + 1)]
+    node.registry.tokens |= set(jobs)
+    for job in jobs[:-1]:
+        volume(node, image, job, download="on-demand")
+    assert not node.is_complete(image)
+    # Hydration would take three seconds.
+    node.registry.rate = 4 * MEBIBYTE
+    volume(node, image, jobs[-1])
+    assert all(blob["residentChunks"] == blob["chunks"] for blob in node.images()[image.manifest]["blobs"])
+
+
 @pytest.mark.long
 def test_token_that_cannot_be_kept(node):
     """Its pull needs the registry no more when it returns, whether it has a new image or one that is on the node."""
@@ -169,6 +217,8 @@ def test_rotated_secret(node):
             try:
                 rig.until(40, "the image is removed", lambda: not is_listed(node, image))
                 assert not read.done()
+                for command in ["explain", image.reference], ["stat"], ["doctor"]:
+                    rig.until(20, f"{command[0]} names the refusal", lambda command=command: "denies access" in report(node, *command))
             finally:
                 pull(node.containerd, image, "new")
             assert read.result(TIMEOUT) == data

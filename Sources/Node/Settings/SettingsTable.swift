@@ -101,11 +101,11 @@ package enum SettingsTable {
             .reloaded(),
         .automaticRate(
             "hydrate.rate", \.hydrate.rateBytesPerSecond, \.hydrate.isRateAutomatic, "100MiB/s",
-            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk. `auto` does not limit a container's layers that no peer has."
+            "Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk. `auto` does not limit the layers of containers and volumes that no peer has."
         ).reloaded(),
         .automaticDuration(
             "hydrate.delay", \.hydrate.delay, \.hydrate.isDelayAutomatic, "10s", .zero...(.seconds(86400)),
-            "Wait this long after the mount before fetching the rest. `auto`: none for a container's layers that no peer has, 1s for its other layers, 10s for other mounts."
+            "Wait this long after the mount before fetching the rest. `auto`: none for the layers of containers and volumes that no peer has, 1s for their other layers, 10s for other mounts."
         ).reloaded(),
         .repositories(
             "hydrate.whole", \.hydrate.wholeImages,

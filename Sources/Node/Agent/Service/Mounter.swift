@@ -125,6 +125,19 @@ final class Mounter: Sendable {
         }
     }
 
+    /// Pins the request's credential until the image is complete. If that fails, it completes the image now.
+    private func keepCredential(
+        for manifest: ResolvedManifest, name: String?, as reference: String, _ download: DownloadMode?
+    ) async throws -> ResolvedManifest {
+        guard download != .complete,
+            await !images.dependencies.registry(for: manifest).pinRequestCredential(for: manifest.request.reference),
+            download != .onDemand
+        else { return manifest }
+        let pulled = try await pull(manifest, as: reference)
+        try await complete(pulled, name: name, as: reference)
+        return pulled
+    }
+
     /// Mounts an image, and leaves it mounted only if it has its space or is to be read on demand.
     private func mount(
         _ manifest: ResolvedManifest, name: String?, as reference: String, _ download: DownloadMode?
@@ -163,7 +176,8 @@ final class Mounter: Sendable {
         let info: GateProtocol.ImageInfo = try await heartbeat.sending(current) {
             let prepared = try await prepare(resolved, name)
             return try await images.space.asVolume(isVolume ? digest : nil) {
-                try await mount(prepared, name: name, as: reference, download)
+                let secured = try await keepCredential(for: prepared, name: name, as: reference, download)
+                return try await mount(secured, name: name, as: reference, download)
             }
         }
         var reply: MountReply = MountReply(

@@ -310,6 +310,8 @@ package struct ImageOpener {
             }
             if mount, manifest.request.inheritedLayers == nil {
                 await space.reserve(forHydrationOf: manifest.digest, isRequested: true)
+                // A pod depends on a volume's sources as it does on its image's.
+                if manifest.request.requester?.isExclusive == true { hydrator.hasten(manifest.digest) }
             }
             return opened.info
         } catch {

@@ -196,7 +196,16 @@ package final class PullSources {
         nextMaintenance = .now + Self.maintenanceInterval
         callers.expire()
         await load()
-        await releaseCredentials()
+        await releaseCredentials(in: dependencies.registry.pullCredentials) { pin, incomplete in
+            sourceTable.needsCredential(
+                PullSourceTable.Key(pin.repository, pin.image), pulledAt: pin.pulledAt, incomplete: incomplete,
+                now: WallClock.seconds, isOnNode: isOnNode)
+        }
+        await releaseCredentials(in: dependencies.registry.requestCredentialStore) { pin, incomplete in
+            let isRecent = abs(WallClock.seconds - pin.pulledAt) < PullSourceTable.gracePeriod
+            guard let state = table.states[pin.image], state.info.mounted else { return isRecent }
+            return state.names.contains(where: incomplete.contains)
+        }
         guard sourceTable.hasActive else { return }
         lookups.subtract(exchange(&postponed, with: []))
         await refresh()
@@ -207,21 +216,18 @@ package final class PullSources {
         await save()
     }
 
-    /// Unpins the credentials of the pulls whose images are complete or gone.
-    private func releaseCredentials() async {
-        guard let store = dependencies.registry.pullCredentials, case let pins = await store.pins(), !pins.isEmpty,
+    /// Unpins the credentials of the pulls or mounts whose images are complete or gone.
+    private func releaseCredentials(
+        in store: PullCredentialStore?, isNeeded: (PullCredentialStore.Pin, _ incomplete: Set<Digest>) -> Bool
+    ) async {
+        guard let store, case let pins = await store.pins(), !pins.isEmpty,
             await table.readListings(dependencies), case let generation = table.states.generation,
             let images = await toleratingAbsence(
                 "cannot list chunkgate's images", { try await dependencies.gate.list() }),
             table.isComplete, table.states.generation == generation
         else { return }
         let incomplete = Set(images.flatMap(\.blobs).filter { !$0.fullyCached }.map(\.digest))
-        await store.release(
-            pins.filter {
-                !sourceTable.needsCredential(
-                    PullSourceTable.Key($0.repository, $0.image), pulledAt: $0.pulledAt, incomplete: incomplete,
-                    now: WallClock.seconds, isOnNode: isOnNode)
-            })
+        await store.release(pins.filter { !isNeeded($0, incomplete) })
     }
 
     /// The repositories from which these incomplete blobs may have to be read, so that their credentials must stay.

@@ -6,8 +6,8 @@ import Synchronization
 /// The credentials with which containerd pulled from each repository, for later reads of that repository:
 /// docs/internals/formats/store.md, "Stored credentials". A second store has those of requests. Thread-safe.
 ///
-/// A pull *pins* its credential, which then stays until `release` finds that pull's image complete. Other credentials also
-/// leave when newer ones need their room. All of a repository's leave with `keep`.
+/// A pull or a mount *pins* its credential, which then stays until `release` finds its image complete. Other credentials
+/// also leave when newer ones need their room. All of a repository's leave with `keep`.
 package final class PullCredentialStore: Sendable {
     package enum Storage: Sendable { case off, memory, disk }
 
@@ -31,7 +31,8 @@ package final class PullCredentialStore: Sendable {
 
         enum Kind: String, Codable { case identityToken, bearer }
 
-        init(_ credential: RegistryCredential) {
+        init(_ credential: RegistryCredential, isOfVolume: Bool) {
+            self.isOfVolume = isOfVolume ? true : nil
             switch credential {
             case .password(let name, let secret): (username, password) = (name, secret)
             case .identityToken(let token): (username, password, kind) = ("", token, .identityToken)
@@ -103,19 +104,18 @@ package final class PullCredentialStore: Sendable {
         _ credential: RegistryCredential, for image: Reference, isOfVolume: Bool = false,
         now: Double = WallClock.seconds
     ) async {
-        var marked = Password(credential)
-        if isOfVolume { marked.isOfVolume = true }
-        await store(marked, for: image, pinning: nil, now: now)
+        await store(Password(credential, isOfVolume: isOfVolume), for: image, pinning: nil, now: now)
     }
 
     /// Stores the credential of a pull, and pins it until that pull's image is complete.
     /// - Parameter image: the manifest or image index, by its digest.
     /// - Returns: false if the credential may be lost before then, so that the pull must not be lazy.
-    package func pin(_ credential: RegistryCredential, for image: Reference, now: Double = WallClock.seconds) async
-        -> Bool
-    {
+    package func pin(
+        _ credential: RegistryCredential, for image: Reference, isOfVolume: Bool = false,
+        now: Double = WallClock.seconds
+    ) async -> Bool {
         guard storage != .off else { return false }
-        let (password, digest) = (Password(credential), image.digest?.description)
+        let (password, digest) = (Password(credential, isOfVolume: isOfVolume), image.digest?.description)
         await store(password, for: image, pinning: digest, now: now)
         let stored = await file.read()[image.name]?.credentials.first { $0.isSame(as: password) }
         if let digest, stored?.pins?[digest] != nil, problem == nil { return true }

@@ -10,6 +10,8 @@ package final class Requester: Sendable {
     let credential: Result<RegistryCredential?, RegistryError>
     /// The client of an exclusive request to a registry.
     fileprivate let client: Mutex<RegistryClient?> = Mutex(nil)
+    /// The credential that the origin has accepted from this caller, in the form in which it is stored.
+    fileprivate let accepted: Mutex<RegistryCredential?> = Mutex(nil)
     /// Whether it is the node itself, which must not benefit from the credentials of its pods and callers.
     package let isNode: Bool
     /// Whether the node must not use its own credentials either.
@@ -63,8 +65,21 @@ extension RegistryClient {
     }
 
     package func keep(_ credential: RegistryCredential, ofRequestFor reference: Reference) async {
-        let isOfVolume = requester(for: reference.name)?.isExclusive == true
-        await configuration.requestCredentials?.store(credential, for: reference, isOfVolume: isOfVolume)
+        let requester: Requester? = requester(for: reference.name)
+        requester?.accepted.withLock { $0 = credential }
+        await requestCredentialStore?.store(credential, for: reference, isOfVolume: requester?.isExclusive == true)
+    }
+
+    package var requestCredentialStore: PullCredentialStore? { configuration.requestCredentials }
+
+    /// Pins the credential that the origin has accepted from the caller, if there is one.
+    /// - Parameter image: by the digest of its manifest.
+    /// - Returns: false if other requests may displace the credential before the image is complete.
+    package func pinRequestCredential(for image: Reference) async -> Bool {
+        guard let requester = requester(for: image.name), let credential = requester.accepted.withLock({ $0 }),
+            let store = requestCredentialStore
+        else { return true }
+        return await store.pin(credential, for: image, isOfVolume: requester.isExclusive)
     }
 
     /// The client for an exclusive request to a registry, or the node's own. It shares no token, redirect or copy with
