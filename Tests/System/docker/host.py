@@ -83,6 +83,8 @@ def start():
         if Path("/tools/docker/usr", directory).exists():
             rig.run("cp", "-rsf", f"/tools/docker/usr/{directory}", "/usr/")
     rig.run("cp", *Path("/tools/docker").glob("**/systemd/system/docker.*"), UNITS)
+    for runc in Path("/tools").glob("kubernetes/bin/runc"):
+        rig.run("ln", "-sf", runc, "/usr/sbin/")
     rig.run("groupadd", "--force", "docker")
     shutil.rmtree("/root/.docker", ignore_errors=True)
     Path("/t/htpasswd").write_text(rig.run("htpasswd", "-Bbn", *LOGIN.split(":")))
@@ -117,6 +119,8 @@ def new_containerd(version, config):
 def new_docker(version="2.1", more=""):
     """Docker as Debian installs it, and chunkd without its snapshotter."""
     new_containerd(version, '# As in Docker\'s packages.\ndisabled_plugins = ["io.containerd.grpc.v1.cri"]\nversion = 2\n')
+    # Docker 29 keeps overlay2 only where an earlier release has used it.
+    os.makedirs("/var/lib/docker/overlay2/l")
     write(DAEMON, f"{{\n{NO_NETWORK}{more}\n}}\n")
     configure()
     systemctl("start", "docker")

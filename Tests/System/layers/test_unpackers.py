@@ -1,8 +1,8 @@
 """What containerd's unpacker does differently from release to release. Newer ones need CHUNKD_CONTAINERD."""
 
 import json
-import subprocess
 
+import grpc
 import pytest
 from rig import cri
 from rig.container_host import index
@@ -26,6 +26,15 @@ def in_two_compressions(scene, layers):
     return images
 
 
+def prepare_top_layer(containerd, image):
+    """As the unpacker of an import does: with a lease, and without the CRI's labels."""
+    containerd.call("/containerd.services.leases.v1.Leases/Create", cri.messages()["Name"](name="unpacker"))
+    request = cri.messages()["PrepareRequest"](snapshotter="chunkd", key=f"extract-1-AbC_ {image.chains[-1]}", parent=image.chains[-2],
+                                               labels={"containerd.io/snapshot.ref": image.chains[-1]})
+    containerd.channel.unary_unary("/containerd.services.snapshots.v1.Snapshots/Prepare")(
+        request.SerializeToString(), timeout=cri.TIMEOUT, metadata=[("containerd-namespace", "k8s.io"), ("containerd-lease", "unpacker")])
+
+
 @pytest.mark.healthy
 def test_two_compressions_cost_one_copy(scene, host):
     gzip, zstd = in_two_compressions(scene, [scene.base(), scene.layer("data", 2 * MEBIBYTE)])
@@ -33,7 +42,11 @@ def test_two_compressions_cost_one_copy(scene, host):
     before = scene.sent(*large)
     host.containerd.pull(gzip)
     scene.check_start(host, gzip)
-    host.await_complete(gzip)
+    # containerd 2.1's transfer service takes either.
+    taken = [image for image in (gzip, zstd) if image.manifest in host.images()]
+    assert taken
+    for image in taken:
+        host.await_complete(image)
     content = host.containerd.directory / "root/io.containerd.content.v1.content/blobs"
     assert not [layer.digest for layer in [*gzip.layers, *zstd.layers] if (content / layer.digest.replace(":", "/")).exists()]
     assert scene.sent(*large) - before < 1.5 * len(large[0].blob)
@@ -53,11 +66,8 @@ def test_unpack_above_a_lost_layer(scene, use_host):
         path.unlink()
         (host.state / "gate/layers" / data.diff_id.removeprefix("sha256:")).rename(host.directory / "lost-layer")
         host.power_on()
-        pull = ["ctr", "-a", host.containerd.socket, "-n", "k8s.io", "images", "pull", "--local", "--plain-http", "--snapshotter", "chunkd",
-                app.reference]
-        with scene.registry.holding(data):
-            first = subprocess.run(pull, capture_output=True, text=True, check=False, timeout=cri.TIMEOUT)
-        assert first.returncode != 0 and "lost layers" in first.stderr, first.stderr
+        with scene.registry.holding(data), pytest.raises(grpc.RpcError, match="lost layers"):
+            prepare_top_layer(host.containerd, app)
         scene.check_start(host, base)
-        subprocess.run(pull, capture_output=True, check=True, timeout=cri.TIMEOUT)
+        host.containerd.pull(app)
         scene.check_start(host, app)
