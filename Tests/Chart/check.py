@@ -129,6 +129,11 @@ def check_pod(pod, values):
         expect(all(mount in gate["volumeMounts"] for mount in extra), "gate: cannot copy the registries' authorities")
 
 
+def runs_chunkd(document):
+    """False for hooks, and for the mirror service's endpoints, which only sleep."""
+    return "helm.sh/hook" not in document["metadata"].get("annotations", {}) and not document["metadata"]["name"].endswith("-endpoint")
+
+
 def check_scrapes(documents, monitor):
     """The ServiceMonitor reaches the agents, the issuer and the indexer, each through exactly one Service."""
     ports = {endpoint["port"] for endpoint in monitor["endpoints"]}
@@ -136,7 +141,7 @@ def check_scrapes(documents, monitor):
                  and monitor["selector"]["matchLabels"].items() <= service["metadata"]["labels"].items()
                  for port in service["spec"]["ports"] if port["name"] in ports and port["targetPort"] == "metrics"]
     for document in documents:
-        if document["kind"] in ("DaemonSet", "Deployment") and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
+        if document["kind"] in ("DaemonSet", "Deployment") and runs_chunkd(document):
             labels = document["spec"]["template"]["metadata"]["labels"]
             count = sum(selector.items() <= labels.items() for selector in selectors)
             expect(count == 1, f"{document['metadata']['name']} is scraped {count} times")
@@ -166,7 +171,7 @@ def rendered(values_file, rendered_file):
             if kind == "Job" and version == VERSIONS[0]:
                 known = {**document, "spec": {key: value for key, value in document["spec"].items() if key != "successPolicy"}}
             problems.extend(f"{kind}, Kubernetes {version}: {violation}" for violation in violations(known, version))
-        if kind == "DaemonSet" and "helm.sh/hook" not in document["metadata"].get("annotations", {}):
+        if kind == "DaemonSet" and runs_chunkd(document):
             check_pod(document["spec"]["template"]["spec"], values)
         if kind == "ConfigMap" and "config.yaml" in document.get("data", {}):
             made = yaml.safe_load(document["data"]["config.yaml"])

@@ -95,7 +95,8 @@ def check_mirror_service() -> None:
             containers = {container["name"]: container for container in pod["spec"]["containers"]}
             ports = {port["name"]: str(port["containerPort"]) for port in containers["agent"]["ports"]}
             expect(service["selector"].items() <= pod["metadata"]["labels"].items(), f"with {mode}, the Service misses a pool")
-            expect(ports[service["ports"][0]["targetPort"]] == variables(item, "agent")["MIRROR_LISTEN_PORT"], f"the ports are {ports}")
+            target = str(service["ports"][0]["targetPort"])
+            expect(target == ports["mirror"] == variables(item, "agent")["MIRROR_LISTEN_PORT"], f"the ports are {ports}")
             expect("gate" not in containers or "HUB_NODE_IP" in variables(item, "gate"), "the node's pods are not listed")
     expect(("Service", "chunkd-mirror") not in render(None, CHART, f"--set={lazy}"), "the Service exists by default")
     for values, reason in {
@@ -104,6 +105,24 @@ def check_mirror_service() -> None:
         f"{named},csi.enabled=true": "needs the mirror",
     }.items():
         expect(reason in template(None, CHART, "--set", values).stderr, f"{values} is not refused with: {reason}")
+
+
+def check_mirror_endpoints() -> None:
+    """Nodes without an agent are endpoints of the mirror service too, unless any user could listen on its port there."""
+    values = "--set=containerd.defaultSnapshotter=true,mirror.service=true,chunkd.mirror.serviceRegistries={docker.io},nodeSelector.a=b"
+    objects = render(None, CHART, values)
+    pod = objects["DaemonSet", "chunkd-endpoint"]["spec"]["template"]
+    labels, spec = pod["metadata"]["labels"].items(), pod["spec"]
+    selecting = [name for (kind, name), item in objects.items() if kind == "Service" and item["spec"]["selector"].items() <= labels]
+    expect(selecting == ["chunkd-mirror"], f"the endpoints belong to {selecting}")
+    expect("a" not in spec["nodeSelector"] and spec["tolerations"] == [{"operator": "Exists"}], "some nodes have no endpoint")
+    expect(spec["hostNetwork"] and "ports" not in spec["containers"][0], "an endpoint competes with its node's agent")
+    context = spec["containers"][0]["securityContext"]
+    expect(context["runAsNonRoot"] and context["capabilities"] == {"drop": ["ALL"]} and "volumes" not in spec, "an endpoint has rights")
+    objects = render(None, CHART, values + ",chunkd.mirror.serviceListen=:5000")
+    expect(("DaemonSet", "chunkd-endpoint") not in objects, "passwords go to an open port")
+    service, agents = objects["Service", "chunkd-mirror"]["spec"], objects["DaemonSet", "chunkd"]["spec"]["selector"]["matchLabels"]
+    expect(service["selector"] == agents and service["ports"][0]["targetPort"] == "mirror", f"the Service is {service}")
 
 
 def check_service_ports() -> None:
@@ -236,6 +255,7 @@ def main() -> None:
     check_platform_directories()
     check_modes()
     check_mirror_service()
+    check_mirror_endpoints()
     check_service_ports()
     check_notes()
     check_both_pools()

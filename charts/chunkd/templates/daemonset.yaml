@@ -6,6 +6,7 @@
 {{- $retains := or (eq $pool "retain") (not (fromYaml (include "chunkd.pools" .root)).retain) }}
 {{- $isHolder := and $retains (ne $pool "mirror") (include "chunkd.holders" .root) }}
 {{- $otherHolders := and (eq $pool "mirror") (fromYaml (include "chunkd.pools" .root)).retain }}
+{{- $endpointLabel := include "chunkd.endpointLabel" .root }}
 {{- if eq $pool "mirror" }}{{ include "chunkd.enterMirrorPool" . }}{{ end }}
 {{- $isControlPlane := .isControlPlane }}
 {{- with .root }}
@@ -51,6 +52,7 @@ spec:
         {{- with $pool }}
         chunkd.dev/nodes: {{ . }}
         {{- end }}
+        {{- with $endpointLabel }}{{ nindent 8 . }}{{ end }}
         {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
         kubectl.kubernetes.io/default-container: agent

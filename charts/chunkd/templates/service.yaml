@@ -45,7 +45,8 @@ spec:
   internalTrafficPolicy: Local
   # An agent that is down then refuses connections, and clients use the registry at once. kube-proxy would drop them.
   publishNotReadyAddresses: true
-  selector: {{- include "chunkd.selectorLabels" . | nindent 4 }}
+  {{- $label := include "chunkd.endpointLabel" . }}
+  selector: {{- $label | default (include "chunkd.selectorLabels" .) | nindent 4 }}
   ports:
-    - {name: mirror, port: 80, targetPort: mirror}
+    - {name: mirror, port: 80, targetPort: {{ ternary "mirror" (include "chunkd.mirrorServicePort" .) (empty $label) }}}
 {{- end }}
