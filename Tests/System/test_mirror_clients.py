@@ -8,6 +8,7 @@ import os
 import re
 import ssl
 import subprocess
+import tempfile
 import threading
 from pathlib import Path
 
@@ -16,7 +17,7 @@ import pytest
 import rig
 from rig import docker, mirror_service
 from rig.cri import Containerd
-from rig.memory_registry import LOGIN, Handler, Layer, MemoryRegistry
+from rig.memory_registry import LOGIN, OCI, Layer, MemoryRegistry, digest
 
 pytestmark = [pytest.mark.long, pytest.mark.isolated("scripts/contained", "--isolate", "600")]
 
@@ -31,16 +32,20 @@ def examples(heading):
     return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
 
 
-class Recording(Handler):
+class Recording(mirror_service.FullHandler):
     def do_GET(self):
         self.server.logins.add(self.headers["Authorization"])
-        if self.server.redirect and self.target()[0] == "redirected":
+        if self.server.redirect and self.path.startswith("/v2/redirected/"):
             return self.respond(307, {"Location": self.server.redirect + self.path})
         if self.server.redirect and self.target()[0] == "realm":
             return self.respond(401, {"WWW-Authenticate": f'Bearer realm="{self.server.redirect}/token"'})
         # These clients send credentials only after a challenge here.
         if self.path == "/v2/" and self.server.server_port != 443 and not self.headers["Authorization"]:
             return self.respond(401, {"WWW-Authenticate": self.challenge("")})
+        if self.command == "GET" and self.target()[1] == "manifests" and not self.headers["Authorization"]:
+            self.server.allowance -= 1
+            if self.server.allowance < 0:
+                return self.respond(429, {})
         return super().do_GET()
 
     do_HEAD = do_GET
@@ -51,6 +56,8 @@ class Registry(MemoryRegistry):
 
     def __init__(self, name, address, context):
         self.address, self.context, self.logins, self.redirect = address, context, set(), None
+        # The number of manifests that clients without a login still get.
+        self.allowance = 1 << 30
         super().__init__(Recording)
         self.host = name
 
@@ -84,7 +91,8 @@ class Scene(contextlib.ExitStack):
             monkeypatch.setenv(name, str(value))
         self.hub, self.other = (self.enter_context(Registry(name, (ADDRESS, port), self.context))
                                 for name, port in ((HUB, 443), (OTHER, 5000)))
-        self.agent = self.enter_context(mirror_service.Agent(disk / "agent", 80, {name: {"caFile": certificate} for name in (HUB, OTHER)}))
+        self.agent = self.enter_context(
+            mirror_service.Agent(disk / "agent", 80, {name: {"caFile": certificate} for name in (HUB, OTHER)}, quota="64MiB"))
 
     def image(self, registry, repository, mebibytes=1):
         return registry.push(f"{repository}:1", [Layer.of_files({"data": os.urandom(mebibytes << 20)})])
@@ -174,7 +182,7 @@ def test_buildkit(scene):
 
 @pytest.mark.parametrize("client", ["podman", "skopeo"])
 def test_podman_and_skopeo(scene, monkeypatch, client):
-    registries, commands = examples("Podman, Buildah and skopeo")
+    registries, commands, _ = examples("Podman, Buildah and skopeo")
     login, *pulls = commands.replace("\\\n", "").splitlines()
     Path("/etc/containers").mkdir(exist_ok=True)
     Path("/etc/containers/registries.conf").write_text(registries)
@@ -197,6 +205,132 @@ def test_podman_and_skopeo(scene, monkeypatch, client):
     scene.check_outage(pull, scene.hub)
 
 
+class Job:
+    """Podman and skopeo with an empty store and a login for the registry, with or without the manual's registries.conf."""
+
+    def __init__(self, scene, is_mirrored, policy='{"default": [{"type": "insecureAcceptAnything"}]}'):
+        self.scene, self.home = scene, Path(tempfile.mkdtemp(dir=scene.disk))
+        self.settings = self.home / ".config/containers"
+        (self.settings / "registries.d").mkdir(parents=True)
+        for name, text in {
+            "registries.conf": examples("Podman, Buildah and skopeo")[0] if is_mirrored else "", "policy.json": policy,
+            "auth.json": json.dumps({"auths": {OTHER: {"auth": base64.b64encode(":".join(LOGIN.values()).encode()).decode()}}}),
+            "storage.conf": f'[storage]\ndriver = "overlay"\ngraphroot = "{self.home}/store"\nrunroot = "{self.home}/run"\n'
+                            '[storage.options.overlay]\nskip_mount_home = "true"\n'
+                            '[storage.options.pull_options]\nenable_partial_images = "true"\n',
+        }.items():
+            (self.settings / name).write_text(text)
+
+    def __call__(self, command):
+        return self.scene.shell(f"""cd {self.home}; export HOME=$PWD REGISTRY_AUTH_FILE={self.settings}/auth.json
+            export CONTAINERS_STORAGE_CONF={self.settings}/storage.conf
+            install -D {self.settings}/registries.conf /etc/containers/registries.conf
+            podman() {{ command podman --cgroup-manager cgroupfs "$@"; }}
+            {command}""")
+
+
+def add_manifest(content, tag, **fields):
+    made = json.dumps({"schemaVersion": 2, **fields}).encode()
+    content |= {tag: made, digest(made): made}
+
+
+def test_signatures(scene):
+    """The signatures' manifest is larger than those that the service keeps."""
+    signed, unsigned = (scene.image(scene.other, f"team/{name}") for name in ("signed", "unsigned"))
+    payload = json.dumps({"optional": {}, "critical": {
+        "type": "cosign container image signature", "identity": {"docker-reference": signed.reference},
+        "image": {"docker-manifest-digest": signed.manifest}}}).encode()
+    (scene.disk / "payload").write_bytes(payload)
+    signature = scene.shell("""openssl ecparam -genkey -name prime256v1 -out signer; openssl pkey -in signer -pubout -out signer.pub
+        openssl dgst -sha256 -sign signer payload | base64 -w0""")
+    content = scene.other.content[signed.repository]
+    content[digest(payload)] = payload
+    layer = {"mediaType": "application/vnd.dev.cosign.simplesigning.v1+json", "digest": digest(payload), "size": len(payload),
+             "annotations": {"dev.cosignproject.cosign/signature": signature, "example.certificate": "x" * 6144}}
+    add_manifest(content, signed.manifest.replace(":", "-") + ".sig", **json.loads(content["1"]) | {"layers": [layer] * 24})
+    policy = json.dumps({"default": [{"type": "sigstoreSigned", "keyPath": f"{scene.disk}/signer.pub"}]})
+    for is_mirrored in False, True, True:
+        job = Job(scene, is_mirrored, policy)
+        (job.settings / "registries.d/own.yaml").write_text(f"docker:\n  {OTHER}:\n    use-sigstore-attachments: true\n")
+        if is_mirrored:
+            (job.settings / "registries.d/chunkd.yaml").write_text(examples("Podman, Buildah and skopeo")[2])
+        job(f"podman pull {signed.reference}")
+        assert "signature" in job(f"! podman pull -q {unsigned.reference} 2>&1")
+    assert round(scene.other.sent[signed.layers[0].digest] / len(signed.layers[0].blob)) == 2, "the jobs have not used the service"
+
+
+@pytest.mark.parametrize(("command", "architecture"), [
+    ("skopeo copy docker://{} dir:copy", ""), ("podman pull {}", ""), ("podman pull --arch s390x {}", "s390x")])
+def test_anonymous_limit(scene, command, architecture):
+    """It ends before an index, or after it. The job has a login for the registry, but none for the service."""
+    for allowance in range(3):
+        repository = f"team/limited-{allowance}"
+        content, entries = scene.other.content[repository], []
+        for name in "", "s390x":
+            image = scene.other.push(f"{repository}:only{name}", [Layer.of_files({"data": os.urandom(1000)})], name)
+            platform = {key: json.loads(content[image.config])[key] for key in ("os", "architecture")}
+            entries.append({"mediaType": OCI + "manifest.v1+json", "digest": image.manifest, "size": len(content[image.tag]),
+                            "platform": platform})
+        add_manifest(content, "1", mediaType=OCI + "index.v1+json", manifests=entries)
+        for is_mirrored in False, True:
+            scene.other.allowance = allowance
+            scene.other.sent.clear()
+            Job(scene, is_mirrored)(command.format(f"{OTHER}/{repository}:1"))
+            assert scene.other.sent[entries[bool(architecture)]["digest"]], "the job has another platform's image"
+
+
+def test_partial_pulls(scene):
+    """A zstd:chunked image, and then a rebuild in which one of 40 files differs."""
+    files, builder, content = {f"data/{n}": os.urandom(256 << 10) for n in range(40)}, Job(scene, False), scene.other.content["team/app"]
+    for tag in "1", "2":
+        files["data/17"] = os.urandom(256 << 10)
+        (builder.home / "layer.tgz").write_bytes(Layer.of_files(files).blob)
+        builder(f"podman import layer.tgz app:{tag}; podman push --compression-format zstd:chunked app:{tag} oci:{tag}")
+        content |= {f"sha256:{path.name}": path.read_bytes() for path in (builder.home / tag / "blobs/sha256").iterdir()}
+        content[tag] = content[json.loads((builder.home / tag / "index.json").read_text())["manifests"][0]["digest"]]
+
+    def costs(is_mirrored):
+        job, found = Job(scene, is_mirrored), []
+        for tag in "1", "2":
+            scene.other.sent.clear()
+            job(f"podman pull {OTHER}/team/app:{tag}")
+            found.append(scene.other.sent.total())
+        root = Path(job(f"podman image mount {OTHER}/team/app:2").split()[-1])
+        try:
+            assert all((root / name).read_bytes() == data for name, data in files.items())
+        finally:
+            job("podman image unmount --all")
+        return found
+
+    plain, first, second = costs(False), costs(True), costs(True)
+    assert plain[1] < plain[0] / 10, f"Podman does not pull partially: {plain}"
+    assert first[0] < 1.1 * plain[0] and first[1] < 1.1 * plain[1], f"{first} bytes instead of {plain}"
+    assert second[0] < plain[0] / 10, f"the first image is not cached: {second}"
+    Job(scene, True)(f"podman pull {OTHER}/team/app:2")
+    assert sum(costs(True)) < plain[1] / 10, "the ranges of a cached layer come from the registry"
+
+
+def test_full_relay(scene):
+    """Podman's retry goes to the registry."""
+    image = scene.image(scene.other, "team/above-the-quota", 65)
+    path = f"/v2/{OTHER.replace(':', '_')}/{image.repository}/blobs/{image.layers[0].digest}"
+    with mirror_service.stalled((ADDRESS, 80), path, 64) as statuses:
+        assert set(statuses) == {200}
+        assert "503" in Job(scene, True)(f"podman pull {image.reference} 2>&1")
+
+
+def test_service_as_a_prefix(scene):
+    """Docker Hub's short names, and a list of tags with several pages."""
+    for tag in range(5):
+        scene.hub.push(f"library/tool:{tag}", [Layer.of_files({"data": b"a"})])
+    job = Job(scene, False)
+    for command in "list-tags --tls-verify=false docker://{} | jq .Tags", "inspect --raw --tls-verify=false docker://{}:1":
+        found = {job("set -o pipefail; skopeo " + command.format(prefix + "tool"))
+                 for prefix in ("", f"{SERVICE}:80/", f"{SERVICE}:80/{HUB}/")}
+        assert len(found) == 1, found
+    assert len(json.loads(job(f"skopeo list-tags --tls-verify=false docker://{SERVICE}:80/tool"))["Tags"]) == 5
+
+
 def status(path, *prefix):
     return rig.run(*prefix, "curl", "-sm", "30", "-o", os.devnull, "-w", "%{http_code}", f"http://{SERVICE}/v2/{path}")
 
@@ -211,6 +345,7 @@ def test_other_hosts(scene):
         assert status("registry.example_5000/app/manifests/1") == "200"
         assert [status(path) for path in ("127.0.0.1_5001/redirected/manifests/1", "app/manifests/1?ns=127.0.0.1:5001")] == ["404"] * 2
         assert [status(f"registry.example_5000/{name}/manifests/1") for name in ("redirected", "realm")] == ["502"] * 2
+        assert [status(f"{name}/tags/list") for name in ("127.0.0.1_5001/redirected", "registry.example_5000/redirected")] == ["404", "502"]
         assert not is_reached.is_set()
 
 
