@@ -270,7 +270,7 @@ LONG = [
     *(linux(release, 250, kills=20) for release in ("6.1", "6.12", "6.18.15")),
     Job("host", 50, f"Tests/Packaging/try {PROGRAMS} -", ROOT),
     Job("docker", 200, f"{PYTEST}/docker -m 'long and isolated'", FANOTIFY, after=(tools("docker"), tools("clients"))),
-    Job("mirror-service-clients", 150, f"{PYTEST}/test_mirror_clients.py -m long", ROOT, after=(tools("docker"), tools("clients"))),
+    Job("mirror-service-clients", 220, f"{PYTEST}/test_mirror_clients.py -m long", ROOT, after=(tools("docker"), tools("clients"))),
     Job("podman-peers", 15, f"{PYTEST}/docker/test_peers.py -m long", ROOT),
     # It tests that apt can install the package's dependencies.
     Job("packages", 400, "make --old-file=release image packages", ROOT, downloads=True),
