@@ -49,7 +49,7 @@ struct ContainerdInspector {
         guard let release: ContainerdRelease = Self.release(of: runtime), !release.text.contains("-k3s"),
             hostsDirectory.parentDirectory == ContainerdFiles.mainPath.parentDirectory
         else { return nil }
-        return DestinationSwitches(files: try load().map(\.tree), release: release)
+        return DestinationSwitches(files: try load(release).map(\.tree), release: release)
     }
 
     private static func release(of runtime: String) -> ContainerdRelease? {
