@@ -235,7 +235,7 @@ LONG = [
     Job("buckets", 500, f"{PYTEST}/buckets -m long", ROOT, after=(STORE, LOADERS)),
     Job("hub-histories-long", 200, f"{PYTEST}/hub_histories -m long {FIRST_HISTORIES}", FANOTIFY, after=(DATASETS,)),
     Job("peers", 150, f"{PYTEST}/test_peers.py --deselect={FAST_PEERS}", ROOT),
-    Job("fleet-long", 240, f"{PYTEST}/fleet -m long", ROOT),
+    Job("fleet-long", 310, f"{PYTEST}/fleet -m long", ROOT),
     Job("retention-long", 1500, f"{PYTEST}/retention -m long", ROOT),
     with_last_release("retention-mixed", 300, "Tests/System/retention -m long -k 'older_node or rollback'"),
     with_last_release("fleet-mixed", 300, "Tests/System/test_offload.py::test_last_release_is_a_peer Tests/System/fleet/test_mixed.py"),
