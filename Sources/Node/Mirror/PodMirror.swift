@@ -24,6 +24,8 @@ package final class PodMirror: HTTPResponder {
         let access: MirrorAccess
 
         var address: String { call.addresses.client ?? "" }
+        /// Whether a refusal ends its pull: it does not fall back, and has already sent what credentials it has.
+        var dependsOnAnswer: Bool { !request.hasNamespace && call.field("authorization") != nil }
         /// The same for all requests of a pull and of its retries, and for no other pod.
         var pull: String { "\(address) \(access.id) \(request.reference.name)" }
     }
@@ -148,7 +150,7 @@ package final class PodMirror: HTTPResponder {
             }
             return service.response(to: found.descriptor, found.bytes)
         } catch {
-            if error.code == .rateLimited, !caller.request.hasNamespace { return divert(caller, .manifest) }
+            if error.code == .rateLimited, caller.dependsOnAnswer { return divert(caller, .manifest) }
             return prefixed.refuse(manifest: reference, error, access)
         }
     }
@@ -246,13 +248,13 @@ package final class PodMirror: HTTPResponder {
 
     /// The blob, or the one range that `call` asks for: from the cache, from a download, or else relayed.
     private func content(of digest: Digest, _ call: ServerRequest, for caller: Caller) async -> ServerResponse {
-        let (blob, mayBeStuck) = (caller.request.reference, !caller.request.hasNamespace)
+        let blob = caller.request.reference
         var answer = await service.blob(digest, blob, caller.access, call, isHead: false)
         // A 401 may stand for a rate limit.
-        if [404, 502].contains(answer.status) || answer.status == 401 && mayBeStuck {
+        if [404, 502].contains(answer.status) || answer.status == 401 && caller.dependsOnAnswer {
             guard let relay = relay(for: caller) else { return divert(caller, .blob) }
             do throws(RegistryError) { return try await relay.blob(digest, of: blob, call) ?? answer } catch {
-                return error.code == .rateLimited && mayBeStuck ? divert(caller, .blob) : answer
+                return error.code == .rateLimited && caller.dependsOnAnswer ? divert(caller, .blob) : answer
             }
         }
         guard case .stream(let body, let length?) = answer.body else { return answer }
