@@ -55,6 +55,19 @@ import Testing
         #expect(try step(release, file + "'\(Self.directory)/'") == nil)
     }
 
+    @Test func aDropInTurnsTheDestinationPolicyOff() throws {
+        var inspector = ContainerdInspector(root: root.path, hostsDirectory: Self.directory)
+        func switches(_ release: String) throws -> String? {
+            try inspector.destinationSwitches(runtime: "containerd://" + release)?.text
+        }
+        let key: String = "enforce_local_pull_destination_policy"
+        #expect(try switches("2.4.4")?.hasSuffix("\(key) = true\n") == true)
+        try root.write("etc/containerd/conf.d/a.toml", "version = 3\n[\(Self.new)]\n\(key) = false")
+        #expect(try switches("2.4.4")?.hasSuffix("\(key) = false\n") == true)
+        #expect(try switches("2.1.9") == "")
+        #expect(try switches("2.4.4-k3s1") == nil)
+    }
+
     @Test func kindHasTheDefaultListAndLocalPulls() throws {
         #expect(try step("2.3.4", Self.discarding) == nil)
         #expect(try step("2.1.9", Self.discarding)?.remedy.contains("[\(Self.old).registry]") == true)
