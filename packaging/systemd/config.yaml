@@ -62,7 +62,7 @@
 # fetch:
 #   # Maximum number of concurrent requests to one registry for readers. One repository may use half of them, and a quarter as many for read-ahead and prefetch. `auto`: 16, and more as the measured bandwidth and latency call for.
 #   parallel: auto
-#   # Web servers or buckets to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
+#   # Web servers to try before registries. A blob is `URL/blobs/sha256/HEX`, as in an OCI layout.
 #   stores: []
 #   # How long a read waits while its sources are unreachable or throttled. 0: until `gate.deadline`. `auto`: 10m, or 0 if `gate.deadline` is set.
 #   outageDeadline: auto
@@ -84,9 +84,9 @@
 # hydrate:
 #   # Fetch the rest of mounted images in the background.
 #   enabled: true
-#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk. `auto` does not limit a container's layers that no peer has.
+#   # Maximum rate of hydration, across all images. Unless it is `unlimited`, hydration also takes at most a quarter of the disk's bandwidth. `auto` is 100MiB/s, and applies that share only while other programs use the disk. `auto` does not limit the layers of containers and volumes that no peer has.
 #   rate: auto
-#   # Wait this long after the mount before fetching the rest. `auto`: none for a container's layers that no peer has, 1s for its other layers, 10s for other mounts.
+#   # Wait this long after the mount before fetching the rest. `auto`: none for the layers of containers and volumes that no peer has, 1s for their other layers, 10s for other mounts.
 #   delay: auto
 #   # Repositories whose images are downloaded in full right after the mount, for workloads that read everything. Independent of `hydrate.enabled`.
 #   whole: []
