@@ -6,6 +6,7 @@ import hashlib
 import json
 import random
 import shutil
+import struct
 from pathlib import Path
 
 import harness
@@ -40,8 +41,11 @@ class Secret:
         image = self.owners.push(f"{repository}/{self.name}:1", [self.layer])
         assert self.read(image.reference, is_owner=True), "the owner cannot read the file"
 
-    def without_data(self, registry, repository, names_layer=False):
-        """A native image with the file's chunk index, and zeros for its data. `names_layer` may be "by digest"."""
+    def without_data(self, registry, repository, names_layer=False, has_middle=False):
+        """A native image with the file's chunk index, and zeros for its data.
+
+        `names_layer` may be "by digest". `has_middle` keeps the one chunk that the node asks the repository for.
+        """
         if names_layer:
             source = self.tenants.push(f"source/{self.name}:1", [self.layer]).reference
         else:
@@ -53,11 +57,18 @@ class Secret:
         self.tenants.content.pop(f"source/{self.name}", None)
         content = self.tenants.content.pop(f"built/{self.name}")
         blob = max(json.loads(content["2"])["layers"], key=lambda layer: layer["size"])
+        data = bytearray(blob["size"])
+        if has_middle:
+            table = content[json.loads(content["2"])["layers"][-1]["digest"]][64:-40]
+            ends = [0, *(end for end, in struct.iter_unpack("<Q32x", table))]
+            start, end = ends[(len(ends) - 1) // 2:][:2]
+            assert end - start < len(data)
+            data[start:end] = content[blob["digest"]][start:end]
         if names_layer == "by digest":
             manifest = content["2"].replace(blob["digest"].encode(), self.layer.diff_id.encode()).replace(b"dev.chunkd.layer", b"other")
             content |= {"2": manifest, digest(manifest): manifest}
             blob["digest"] = self.layer.diff_id
-        registry.content[f"{repository}/{self.name}"] |= content | {blob["digest"]: bytes(blob["size"])}
+        registry.content[f"{repository}/{self.name}"] |= content | {blob["digest"]: bytes(data)}
         return f"{registry.host}/{repository}/{self.name}:2"
 
     def as_model(self, registry, repository):
@@ -112,6 +123,14 @@ def test_private_chunks_stay_private(secret, size, names_layer):
     assert not file.read(file.without_data(file.tenants, "thief", names_layer))
 
 
+def test_one_chunk_opens_no_other(secret):
+    file = secret(MANY_CHUNKS)
+    file.run_in("private")
+    thief = file.without_data(file.tenants, "thief", has_middle=True)
+    file.pull(thief)
+    assert not file.read(thief)
+
+
 @pytest.mark.parametrize("size, names_layer", [(ONE_CHUNK, True), (MANY_CHUNKS, True), (MANY_CHUNKS, "by digest")])
 def test_image_that_waits_for_the_layer(secret, size, names_layer):
     file = secret(size)
@@ -149,4 +168,4 @@ def test_model_with_an_index(secret, is_configured):
 def test_granted_chunks_are_copied(secret, source, target):
     file = secret(MANY_CHUNKS)
     file.run_in(source)
-    assert file.read(file.without_data(file.owners, target), is_owner=True)
+    assert file.read(file.without_data(file.owners, target, has_middle=True), is_owner=True)
