@@ -228,6 +228,7 @@ LONG = [
     Job("layers-32-bits", 30, f"{PYTEST}/layers/test_32_bits.py -m long", ROOT),
     Job("layers-reservations", 60, f"{PYTEST}/layers/test_reservations.py -m long", ROOT, after=(tools("docker"),)),
     Job("layers-deep", 60, f"{PYTEST}/layers/test_inode_numbers.py -m long", ROOT),
+    Job("layers-unpackers", 20, f"{PYTEST}/layers/test_unpackers.py -m long", ROOT),
     *(Job(f"layers-containerd-start-{version}", 60, f"{PYTEST}/layers/test_containerd_start.py -m long --containerd {version}", ROOT)
       for version in CONTAINERDS),
     Job("layers-builds", 60, f"{PYTEST}/layers/test_builds.py -m long", ROOT, after=(tools("docker"),)),

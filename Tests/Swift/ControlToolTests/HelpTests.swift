@@ -38,7 +38,8 @@ import Testing
         let words = command.split(separator: " ").map(String.init)
         let list = try await ChunkctlRun.run(words.dropLast() + ["--help"]).output
         #expect(list.contains("SUBCOMMANDS:") && !list.contains("\n  \(words[words.count - 1]) "), "\(list)")
-        #expect(try await ChunkctlRun.run(words + ["--help"]).output.contains("USAGE: chunkctl \(command) "))
+        let help: String = try await ChunkctlRun.run(words + ["--help"]).output
+        #expect(help.contains("USAGE: chunkctl \(command) ") || help.contains("USAGE: chunkctl \(command)\n"))
     }
 
     @Test(arguments: [

@@ -1,10 +1,11 @@
 """What containerd's unpacker does differently from release to release. Newer ones need CHUNKD_CONTAINERD."""
 
+import io
 import json
+import tarfile
 
-import grpc
 import pytest
-from rig import cri
+import rig
 from rig.container_host import index
 from rig.memory_registry import OCI, digest
 
@@ -26,13 +27,20 @@ def in_two_compressions(scene, layers):
     return images
 
 
-def prepare_top_layer(containerd, image):
-    """As the unpacker of an import does: with a lease, and without the CRI's labels."""
-    containerd.call("/containerd.services.leases.v1.Leases/Create", cri.messages()["Name"](name="unpacker"))
-    request = cri.messages()["PrepareRequest"](snapshotter="chunkd", key=f"extract-1-AbC_ {image.chains[-1]}", parent=image.chains[-2],
-                                               labels={"containerd.io/snapshot.ref": image.chains[-1]})
-    containerd.channel.unary_unary("/containerd.services.snapshots.v1.Snapshots/Prepare")(
-        request.SerializeToString(), timeout=cri.TIMEOUT, metadata=[("containerd-namespace", "k8s.io"), ("containerd-lease", "unpacker")])
+def import_image(scene, containerd, image):
+    """From containerd 2.0 on, the transfer service's unpacker does this, without the CRI's labels."""
+    content = scene.registry.content[image.repository]
+    entry = {"mediaType": OCI + "manifest.v1+json", "digest": image.manifest, "size": len(content[image.manifest]),
+             "annotations": {"io.containerd.image.name": image.reference}}
+    files = {"oci-layout": b'{"imageLayoutVersion": "1.0.0"}',
+             "index.json": json.dumps({"schemaVersion": 2, "manifests": [entry]}).encode()}
+    files |= {"blobs/" + name.replace(":", "/"): blob for name, blob in content.items() if name != image.tag}
+    with tarfile.open(scene.disk / "import.tar", "w") as archive:
+        for name, blob in files.items():
+            member = tarfile.TarInfo(name)
+            member.size = len(blob)
+            archive.addfile(member, io.BytesIO(blob))
+    rig.run("ctr", "-a", containerd.socket, "-n", "k8s.io", "images", "import", "--snapshotter", "chunkd", scene.disk / "import.tar")
 
 
 @pytest.mark.healthy
@@ -56,7 +64,7 @@ def test_two_compressions_cost_one_copy(scene, host):
 def test_unpack_above_a_lost_layer(scene, use_host):
     """containerd 2.4 commits a snapshot without unpacking into it if its mount is read-only."""
     data = scene.layer("data", 2 * MEBIBYTE)
-    base = scene.image(scene.base(), data, is_indexed=True)
+    base = scene.image(scene.base(), data)
     app = scene.image(*base.layers, scene.layer("top"))
     with use_host("lost layer") as host:
         host.containerd.pull(base)
@@ -66,8 +74,10 @@ def test_unpack_above_a_lost_layer(scene, use_host):
         path.unlink()
         (host.state / "gate/layers" / data.diff_id.removeprefix("sha256:")).rename(host.directory / "lost-layer")
         host.power_on()
-        with scene.registry.holding(data), pytest.raises(grpc.RpcError, match="lost layers"):
-            prepare_top_layer(host.containerd, app)
+        with scene.registry.holding(data), pytest.raises(rig.Failed, match="lost layers"):
+            import_image(scene, host.containerd, app)
         scene.check_start(host, base)
-        host.containerd.pull(app)
+        import_image(scene, host.containerd, app)
+        rig.until(30, "the CRI lists the image", lambda: any(
+            app.reference in image.repo_tags for image in host.containerd.cri("Image", "ListImages").images))
         scene.check_start(host, app)
