@@ -23,8 +23,8 @@ def blob_names(snapshot: Path) -> dict[str, str]:
     return {path.name: path.readlink().name for path in snapshot.iterdir()}
 
 
-@pytest.mark.parametrize(("access", "redirect"), [
-    ("public", True), pytest.param("private", True, marks=pytest.mark.long), pytest.param("public", False, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize(("access", "redirect"), [("public", True), ("private", True), ("public", False)])
 def test_sha256_format(bed: Testbed, access: str, redirect: bool) -> None:
     """mounts and the service have the client's files and names, also from a mirror whose answers do not tell large files from small"""
     files = bed.model(11) | {"small.bin": bed.weights(1), "empty": b""}
@@ -51,7 +51,8 @@ def test_sha256_format_is_verified(bed: Testbed) -> None:
     expect_equal(bed.node.request("GET", f"/{bed.repository}/resolve/main/config.json").status, 502)
 
 
-@pytest.mark.parametrize("is_sha256", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("is_sha256", [False, True])
 def test_storage_version_2(bed: Testbed, is_sha256: bool) -> None:
     """a mount names the cause, and the service relays the files and their ranges without storing them"""
     files = bed.model(17) | {"small.bin": bed.weights(1)}
@@ -66,7 +67,7 @@ def test_storage_version_2(bed: Testbed, is_sha256: bool) -> None:
     expect_equal([entry for entry in bed.hub.log if "chunkd" not in entry["agent"]], [])
     reply = bed.node.request("GET", weights(bed), Range="bytes=5000-")
     assert reply.status == 206 and reply.read() == files[WEIGHTS][5000:]
-    expect_equal(bed.node.control("stat")["images"], 0)
+    expect_equal(bed.node.control("stat")["images"], [])
     expect_refusal(bed.node, "no SHA-256.*storage version 2", bed.reference)
     expect_files(bed.node.mount(bed.reference, "--include", "config.json"), {"config.json": files["config.json"]})
 
