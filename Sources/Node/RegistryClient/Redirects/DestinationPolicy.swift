@@ -4,7 +4,7 @@ import LinuxSystem
 import OCISpec
 
 /// containerd's rule for the addresses to which a registry may lead, by a redirect or a token realm: public ones, and
-/// those of the registry's own class (containerd's docs/destination-policy.md). Thread-safe.
+/// those of the registry's own class ("Destination Policy" in containerd's manual). Thread-safe.
 ///
 /// It applies only while containerd's configuration turns it on. Other runtimes and older releases follow such
 /// redirects, and their images must stay readable.
