@@ -3,7 +3,6 @@
 import base64
 import concurrent.futures
 import contextlib
-import email
 import http.client
 import json
 import os
@@ -156,7 +155,7 @@ class Relay:
 @pytest.fixture(scope="module")
 def relay(pytestconfig):
     with (harness.container_disk(pytestconfig, 2) as disk, MemoryRegistry(mirror_service.FullHandler) as registry,
-          mirror_service.Agent(disk / "agent", rig.free_port(), {registry.host: {}}, quota="64MiB") as agent):
+          mirror_service.Agent(disk / "agent", rig.free_port(), {registry.host: {"plainHTTP": True}}, quota="64MiB") as agent):
         yield Relay(registry, agent.port)
 
 
@@ -199,17 +198,16 @@ def test_ranges(relay, count):
         if status == 200:
             assert body == layer.blob and len(body) < 2 * sum(last - first for first, last in spans)
             return relay.registry.sent.total()
-        message = email.message_from_bytes(f"Content-Type: {headers['Content-Type']}\r\n\r\n".encode() + body)
-        parts = [(part["Content-Range"], part.get_payload(decode=True)) for part in message.get_payload()] if message.is_multipart() else [
-            (headers["Content-Range"], body)]
+        parts = [(headers["Content-Range"], body)]
+        if boundary := headers.get_boundary():
+            framed = (part.split(b"\r\n\r\n", 1) for part in (b"\r\n" + body).split(f"\r\n--{boundary}".encode())[1:-1])
+            parts = [(head.decode().partition("Content-Range: ")[2], content) for head, content in framed]
         assert parts == [(f"bytes {first}-{last}/{len(layer.blob)}", layer.blob[first:last + 1]) for first, last in spans]
         return relay.registry.sent.total()
 
     def asking(spans):
         return "bytes=" + ",".join(f"{first}-{last}" for first, last in spans)
 
-    # A CR at the end of a part would pass for the beginning of a line break.
-    spans = [(first, last - (layer.blob[last] == 13)) for first, last in spans if layer.blob[last - 1:last + 1] != b"\r\r"]
     assert cost(True, spans) == cost(False, spans)
     assert relay.ask(True, path, Range=asking(spans))[0] == 401
     cost(True, [(10, 20), (30, 3_000_000)])

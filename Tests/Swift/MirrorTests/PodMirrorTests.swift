@@ -113,16 +113,17 @@ import Testing
 
     @Test func aPodGetsOnlyTheRangesThatItAsksFor() async throws {
         let registry = try RegistryFixture.start()
-        let image = try await PushedImage.push(to: registry, "app", layers: [1 << 20])
+        let image = try await PushedImage.push(to: registry, "app", layers: [5 << 20])
         let rig = try await MirrorRig(registry.host, directory: directory.path, servesPods: true)
         let (path, layer) = ("blobs/\(image.digests[1])", image.blobs[1])
         #expect(await rig.askAsPod(path, of: image, fields: [("Range", "bytes=5-9")]).read() == Array(layer[5...9]))
         #expect(rig.bytes(from: "registry") == 5 && !rig.cache.has(image.digests[1]))
         try await rig.pull(image)
-        let answer = await rig.askAsPod(path, of: image, fields: [("Range", "bytes=5-9,1000-")])
+        let ranges = "bytes=5-9,10-10,600000-1200000,4500000-"
+        let answer = await rig.askAsPod(path, of: image, fields: [("Range", ranges)])
         let boundary = try #require(answer.headers.first?.value.split(separator: "=").last)
         var expected: [UInt8] = []
-        for range in [5...9, 1000...layer.count - 1] {
+        for range in [5...9, 10...10, 600_000...1_200_000, 4_500_000...layer.count - 1] {
             expected += "\r\n--\(boundary)\r\nContent-Type: application/octet-stream\r\n".utf8
             expected += "Content-Range: bytes \(range.lowerBound)-\(range.upperBound)/\(layer.count)\r\n\r\n".utf8
             expected += layer[range]
