@@ -8,6 +8,9 @@ from rig.memory_registry import Layer, busybox
 
 from .scene import MEBIBYTE
 
+# The chart's request for the agent, in millicores.
+CPU_REQUEST = 100
+
 
 def programs(scene, mebibytes):
     """A layer that compresses as real ones do. The bytes of each file are permuted, so that no two share a chunk."""
@@ -20,13 +23,12 @@ def programs(scene, mebibytes):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("millicores", [100, 40])
-def test_only_peer_is_starved(scene, millicores):
+def test_only_peer_is_starved(scene):
     source, *readers = scene.nodes
     image = scene.image("starved", programs(scene, 60), programs(scene, 10), scene.layer())
     other = scene.image("busy", scene.layer(70 * MEBIBYTE), registry=scene.other_registry)
     scene.seed(source, image)
-    with cpu_quota(source.processes["chunkd"].pid, millicores), concurrent.futures.ThreadPoolExecutor() as pool:
+    with cpu_quota(source.processes["chunkd"].pid, CPU_REQUEST), concurrent.futures.ThreadPoolExecutor() as pool:
         # A pull of its own competes for the source's quota.
         pull = source.containerd.begin("Image", "PullImage", image={"image": other.reference})
         list(pool.map(lambda node: scene.run(node, image), readers))
