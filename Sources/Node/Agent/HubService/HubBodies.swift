@@ -76,7 +76,7 @@ final class FileBody: StreamedBody {
 
 /// A range that is passed on as it arrives from the origin. It counts against an allowance, since a slow client leaves
 /// a whole window of it in memory.
-final class RelayedBody: StreamedBody {
+final class HubRangeBody: StreamedBody {
     /// The bytes of one request to the origin. The next is made when the client has taken them.
     static let windowBytes: Int = 8 << 20
 

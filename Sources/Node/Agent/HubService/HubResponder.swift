@@ -104,8 +104,8 @@ struct HubResponder: HTTPResponder {
     private func body(_ request: FileCall) async throws -> (any StreamedBody)? {
         let onFailure: @Sendable (any Error) -> Void = { log($0, request.call) }
         let client: String = request.call.addresses.client ?? ""
-        func relaying(_ share: FairAllowance.Share) async throws -> RelayedBody {
-            let body = RelayedBody(request.bytes, of: request.grant, request.relay, share, onFailure: onFailure)
+        func relaying(_ share: FairAllowance.Share) async throws -> HubRangeBody {
+            let body = HubRangeBody(request.bytes, of: request.grant, request.relay, share, onFailure: onFailure)
             try await body.awaitBytes()
             return body
         }
@@ -118,7 +118,7 @@ struct HubResponder: HTTPResponder {
         }
         // What cannot be verified is neither stored nor shared.
         if request.grant.file.digest == nil {
-            let window: Int = min(request.bytes.count, RelayedBody.windowBytes)
+            let window: Int = min(request.bytes.count, HubRangeBody.windowBytes)
             guard let share = try await Self.share(window, of: relayed, for: client) else { return nil }
             return try await relaying(share)
         }
