@@ -87,7 +87,9 @@ package struct SnapshotService: Sendable {
         guard Caller.containerd?.namespace == "k8s.io", (try? Directory.names(skippedVerifiers))?.isEmpty == false
         else { return }
         throw SnapshotError(
-            .precondition, "the node has new image verifiers, which containerd runs only after its restart: try again")
+            .precondition,
+            "the node has new image verifiers, which containerd runs only after its restart: try again, or on a host "
+                + "without the chart, derive containerd's configuration again")
     }
 
     /// Makes a read-only snapshot.

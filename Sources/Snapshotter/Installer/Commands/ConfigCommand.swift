@@ -9,6 +9,9 @@ struct ConfigCommand {
     private let files = NodeFiles(root: "")
     private let applied = Environment.all["CONTAINERD_APPLIED"] ?? Paths.applied
 
+    private static let localPullsMark: String =
+        "# chunkd has selected local pulls. chunksnap refuses them if this host gets image verifiers.\n"
+
     /// False for an invalid command line.
     func run(_ verb: String, _ words: [String]) async throws -> Bool {
         switch (verb, words.count) {
@@ -21,7 +24,8 @@ struct ConfigCommand {
             }
             let node: ContainerdConfig = try config(read(words[0]))
             let derivation = try Derivation(node, wanted, hasVerifiers: hasVerifiers(node))
-            print(Derivation.hostHeader + derivation.config.document, terminator: "")
+            let mark = derivation.leavesTransferService ? Self.localPullsMark : ""
+            print(Derivation.hostHeader + mark + derivation.config.document, terminator: "")
         case ("prepare", 2...): try prepare(words[0], importing: nil, command: Array(words[1...]))
         case ("import", 3...):
             await awaitSnapshotter(words[0])
@@ -40,6 +44,16 @@ struct ConfigCommand {
     }
 
     private func config(_ dump: String) throws -> ContainerdConfig { ContainerdConfig(try TOML(parsing: dump)) }
+
+    /// Runs before each start of a host's containerd, whose derived file is not written again.
+    func linkSkippedVerifiers() throws {
+        let link = applied + "/" + Paths.skippedVerifiers.lastComponent
+        guard let text = try files.checkedText(Paths.containerdConfig, limit: ContainerdConfig.maxBytes),
+            text.contains(Self.localPullsMark), text.contains("use_local_image_pull = true"),
+            let directory = try config(text).verifierDirectory
+        else { return try files.remove(link) }
+        try files.link(link, to: directory)
+    }
 
     private func hasVerifiers(_ node: ContainerdConfig) -> Bool { node.verifierDirectory.flatMap(files.kind) != nil }
 

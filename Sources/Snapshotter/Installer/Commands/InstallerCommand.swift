@@ -88,7 +88,9 @@ package enum InstallerCommand {
             try await Standby(stored(.settle, in: rest[0]), files: NodeFiles(root: "")).monitor(controlSocket: rest[1])
         case ("repair", 1...):
             try await HostMachine(DesiredState(hostOptions: rest), root: "", variables: [:]).repairHost()
-        case ("await", 1...): try await SnapshotterWait(gateOptions: rest).run()
+        case ("await", 1...):
+            tolerating("cannot watch for image verifiers") { try ConfigCommand().linkSkippedVerifiers() }
+            try await SnapshotterWait(gateOptions: rest).run()
         case ("config", 1...) where try await ConfigCommand().run(rest[0], Array(rest.dropFirst())): break
         case ("--help", 0), ("-h", 0): print(usage)
         default:
