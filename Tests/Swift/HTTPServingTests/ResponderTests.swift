@@ -127,7 +127,8 @@ private final class EndlessBody: StreamedBody {
     }
 
     @Test(arguments: Port.allCases) func anOversizedHeadIsRefused(_ port: Port) async throws {
-        let request: String = "GET / HTTP/1.1\r\nA: \(String(repeating: "a", count: 17 << 10))\r\n\r\n"
+        let size = (port == .mirror ? 33 : 17) << 10
+        let request: String = "GET / HTTP/1.1\r\nA: \(String(repeating: "a", count: size))\r\n\r\n"
         let response: String = try await exchange(request, with: serve(port.policy))
         // Unread bytes make the kernel reset the connection, which can overtake the response.
         #expect(response == "" || response.hasPrefix("HTTP/1.1 4"))
