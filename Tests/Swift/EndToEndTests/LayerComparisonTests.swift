@@ -140,8 +140,8 @@ extension EndToEnd {
             umoci new --image image:1
             for layer in layer1 layer2 layer3; do umoci raw add-layer --image image:1 "$layer"; done
             tar -C image -cf image.tar .
-            ctr -a socket images import --base-name test/layers --snapshotter overlayfs image.tar
-            ctr -a socket images mount --snapshotter overlayfs test/layers:1 "$2"
+            ctr -a "$1/socket" images import --base-name test/layers --snapshotter overlayfs image.tar
+            ctr -a "$1/socket" images mount --snapshotter overlayfs test/layers:1 "$2"
             """
     }
 }
