@@ -21,6 +21,7 @@ extension SpaceManager {
             if !evictor.table.isMounted(image), hydrator.onDemand.insert(image).inserted { await onDemandList.save() }
             return try await mount()
         }
+        countAccepted(image)
         await sendPolicy()
         return value
     }

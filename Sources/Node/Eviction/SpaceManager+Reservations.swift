@@ -1,3 +1,4 @@
+import AgentTelemetry
 import ChunkCore
 import ControlAPI
 import FetchScheduling
@@ -6,6 +7,7 @@ import ImageState
 import LinuxSystem
 import Prefetching
 import Settings
+import Telemetry
 
 /// What the gate has reserved for hydration. A value.
 struct ReservationState {
@@ -23,6 +25,8 @@ struct ReservationState {
     var volumes: [Digest] = []
     /// The bytes of volumes that were admitted, and that the gate is allocating.
     var admittedBytes: UInt64 = 0
+    /// What a plain pull would have downloaded for images that may yet be refused. They count once they stay mounted.
+    var uncountedBytes: [Digest: UInt64] = [:]
 }
 
 // A mounted image is hydrated only into space that the gate has allocated: docs/operate/storage.md, "Reserved space".
@@ -71,7 +75,20 @@ extension SpaceManager {
                 throw refusal
             }
         }
+        countAccepted(image)
         await endReadingOnDemand([image])
+    }
+
+    /// Adds an image's new bytes to the saving. A mount that is refused saves nothing.
+    package func countAsPulled(_ bytes: UInt64, for info: GateProtocol.ImageInfo) {
+        guard bytes > 0 else { return }
+        reservations.uncountedBytes[info.manifest] = bytes
+        let mayBeRefused = info.mounted && !info.isPartial || reservations.volumes.contains(info.manifest)
+        if !mayBeRefused { countAccepted(info.manifest) }
+    }
+
+    func countAccepted(_ image: Digest) {
+        dependencies.metrics.plainPullBytes.increment(by: reservations.uncountedBytes.removeValue(forKey: image) ?? 0)
     }
 
     /// Reserves the space of an image's absent chunks, or throws `noSpace`.
@@ -88,7 +105,8 @@ extension SpaceManager {
 
     func refusal(of name: String, size: UInt64, lacking: UInt64, isVolume: Bool = false) -> ControlError {
         let floor =
-            isVolume && quota.minFreePercent > 0 ? " above quota.minFree, below which the kubelet evicts pods" : ""
+            isVolume && quota.minFreePercent > 0 && lacking != GateProtocol.exceedsDisk
+            ? " (a volume must leave quota.minFree, \(quota.minFreePercent)% of the disk)" : ""
         let excess =
             lacking == GateProtocol.exceedsDisk
             ? "more than the disk holds" : "\(lacking >> 20 + 1) MiB more than can be freed\(floor)"
@@ -128,6 +146,10 @@ extension SpaceManager {
     /// Reserves for the images that were mounted without a request to this agent, and tries those again that did not fit.
     package func maintainReservations() async {
         await maintainOnDemand()
+        for image in reservations.uncountedBytes.keys where evictor.locks.held[image] == nil {
+            if evictor.table.states[image] == nil { reservations.uncountedBytes[image] = nil }
+            if evictor.table.isMounted(image), !reservations.volumes.contains(image) { countAccepted(image) }
+        }
         let jobs = Set(hydrator.jobs.values)
         reservations.covered.formIntersection(jobs)
         reservations.waiting = reservations.waiting.filter { jobs.contains($0.key) }

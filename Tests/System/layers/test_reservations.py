@@ -142,19 +142,21 @@ def leave_above_min_free(node, size):
     rig.run("fallocate", "-l", (disk.f_bavail - disk.f_blocks * 15 // 100) * disk.f_frsize - size, node.directory / "ballast")
 
 
-@pytest.mark.parametrize("kind", ["background", "complete", "without index"])
+@pytest.mark.parametrize("kind", ["background", "complete", "without index", "native", "native complete"])
 def test_volume_leaves_min_free(scene, node, kind):
     """It would fit as a container's image, which the kubelet can remove."""
     size = 6 * MEBIBYTE
     image = scene.image(scene.layer("data", size), is_indexed=kind != "without index")
-    indexed = scene.sent(image.layers[0])
+    # Only the index of this one shows that it does not fit.
+    reference = native_image(scene, node, "volume", size) if "native" in kind else image.reference
+    sent = scene.sent(image.layers[0])
     leave_above_min_free(node, size - MEBIBYTE)
-    error = volume(node, image, **({"download": kind} if kind == "complete" else {}))["error"]
+    error = volume(node, image, reference=reference, download="complete" if "complete" in kind else "background")["error"]
     assert error["code"] == "noSpace" and "quota.minFree" in error["message"]
     disk = os.statvfs(node.state)
-    assert disk.f_bavail > 0.15 * disk.f_blocks and scene.sent(image.layers[0]) - indexed < size
-    node.containerd.pull(image)
-    scene.check_start(node, image)
+    assert disk.f_bavail > 0.15 * disk.f_blocks and scene.sent(image.layers[0]) - sent < size
+    assert node.control("stat")["saving"]["plainBytes"] == 0
+    node.containerd.cri("Image", "PullImage", image={"image": reference})
 
 
 def test_volume_counts_on_images_that_the_kubelet_removes(scene, node):
@@ -163,7 +165,9 @@ def test_volume_counts_on_images_that_the_kubelet_removes(scene, node):
     node.containerd.pull(other)
     node.await_complete(other)
     leave_above_min_free(node, 5 * MEBIBYTE)
+    before = node.control("stat")["saving"]["plainBytes"]
     assert "result" in volume(node, wanted)
+    assert node.control("stat")["saving"]["plainBytes"] - before >= 6 * MEBIBYTE
 
 
 @pytest.mark.long

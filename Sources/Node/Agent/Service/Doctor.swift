@@ -173,7 +173,8 @@ struct Doctor {
         if stranded.count > lines.count { lines.append("and \(stranded.count - lines.count) more") }
         return DoctorCheck(
             name: "images", status: .fail, found: lines.joined(separator: "; "),
-            advice: "restore the image or model at its source, free disk space, or replace its containers; "
+            advice: "check the credentials of its pods, restore the image or model at its source, free disk space, "
+                + "or replace its containers; "
                 + "see docs/operate/alerts.md, ChunkdImageStranded")
     }
 

@@ -465,9 +465,8 @@ package struct ImageOpener {
         // There is no `await` from here on.
         guard dependencies.gate.current === connection else { throw GateConnection.unavailable }
         var counted: Set<BlobKey> = []
-        for blob in pulled where !table.states.has(.name(blob.key.blob)) && counted.insert(blob.key).inserted {
-            dependencies.metrics.plainPullBytes.increment(by: min(blob.description.stored.size, 1 << 50))
-        }
+        let new = pulled.filter { !table.states.has(.name($0.key.blob)) && counted.insert($0.key).inserted }
+        space.countAsPulled(new.reduce(0) { $0 + min($1.description.stored.size, 1 << 50) }, for: info)
         table.states[info.manifest] = state
         table.apply(change, to: info.manifest)
         dependencies.fetchQueue.post(.attach(connection: connection.number, attachments))
