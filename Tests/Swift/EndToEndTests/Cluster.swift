@@ -179,7 +179,7 @@ final class Cluster {
     /// Keeps an image incomplete on node 1. Unlike a slow registry, this does not make its pull wait.
     func limitBackground(to rate: String) throws { try exec(1, "limits", "--prefetch", rate) }
 
-    /// Limits the registry to 1 MB/s, so that an image stays incomplete while a container starts from it.
+    /// Limits the registry to 1 MB/s.
     func throttleRegistry() throws { try scenario("rate", "registry", "8mbit") }
 
     /// Stops all answers of the registry, and requires that node 1 still depends on it.

@@ -185,7 +185,7 @@ extension EndToEnd.Containers {
 
         @Test("after a power cut, containers of an image that has not come whole start, and fetch the rest")
         func powerCut() async throws {
-            try cluster.throttleRegistry()
+            try cluster.limitBackground(to: "64KiB/s")
             try await runtime.pull(image.oci)
             _ = try await start("first", of: image.oci)
             try cluster.pauseRegistry()

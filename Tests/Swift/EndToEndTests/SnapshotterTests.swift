@@ -190,10 +190,11 @@ extension EndToEnd.Containers {
         func restarts(of what: Restart) async throws {
             let node = try await Lazy(megabytes: 12)
             let (cluster, runtime) = (node.cluster, node.runtime)
-            try cluster.throttleRegistry()
+            try cluster.limitBackground(to: "64KiB/s")
             try await runtime.pull(node.image.converted)
             let container = try await node.start("first")
             try cluster.pauseRegistry()
+            try cluster.limitBackground(to: "none")
             switch what {
             case .containerd: try cluster.restartContainerd(1, signal: "KILL")
             case .chunkd: try cluster.scenario("restart", "1")

@@ -358,11 +358,14 @@ def test_exports():
 
     for version, schema, plugin, table in (("1.7", 2, "grpc.v1.cri", ".containerd"), ("2.1", 3, "cri.v1.images", "")):
         step(f"containerd {version}: an export has the layers until the image is removed")
+        # containerd 2 migrates the snapshotter of an older file only if the file has runtimes.
+        runtimes = 'runtimes.runc.runtime_type = "io.containerd.runc.v2"' if schema == 2 else ""
         host.new_containerd(version, f'''version = {schema}
 [plugins."io.containerd.{plugin}"{table}]
 snapshotter = "chunkd"
 disable_snapshot_annotations = false
 discard_unpacked_layers = true
+{runtimes}
 [plugins."io.containerd.{plugin}".registry.configs."{PRIVATE}".auth]
 username = "user"
 password = "secret"
