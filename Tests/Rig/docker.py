@@ -46,7 +46,7 @@ class Docker:
                     "authorization-plugins": plugins, "bridge": "none", "iptables": False, "ip6tables": False, "ip-forward": False,
                     "userland-proxy": False, "data-root": f"{self.directory}/data", "exec-root": str(self.sockets),
                     "pidfile": f"{self.sockets}/pid", "containerd": str(containerd.socket), "cgroup-parent": f"/{self.cgroup}",
-                    "insecure-registries": list(registries)}
+                    "insecure-registries": ["127.0.0.0/8", *registries]}
         (self.directory / "daemon.json").write_text(json.dumps(settings | (overrides or {})))
         (self.directory / "config.json").write_text(json.dumps({"cliPluginsExtraDirs": [f"{programs()}/usr/libexec/docker/cli-plugins"]}))
         self.prefix = ["env", f"PATH={os.environ['PATH']}:{programs()}/usr/bin:{programs()}/usr/sbin", f"DOCKER_CONFIG={self.directory}"]
