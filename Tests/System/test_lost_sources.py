@@ -261,3 +261,16 @@ def test_outage_removes_nothing(node):
                 time.sleep(6)
                 assert is_listed(node, image) and not read.done()
             assert read.result(TIMEOUT) == data
+
+
+@pytest.mark.long
+def test_container_ends_while_its_read_is_refused(node):
+    """A probe that waits for refused data times out, and the kubelet then removes the container."""
+    image, _ = push(node, "private/ended")
+    with incomplete(node):
+        node.containerd.pull(image)
+        container = node.containerd.run(image)
+        node.registry.passwords[image.repository] = "new"
+    with pytest.raises(rig.Failed, match="timeout|[Dd]eadline"):
+        node.containerd.cri("Runtime", "ExecSync", container_id=container.name, cmd=["/busybox", "md5sum", "/data"], timeout=15)
+    node.containerd.end(container)
